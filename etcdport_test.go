@@ -142,6 +142,7 @@ func startMember(t *testing.T, args []string, environ ...string) (*server, portC
 	cfg, err := config.Parse(append(args, "--data-dir", t.TempDir()), append(environ, "PONTOON_DISK_RESERVE=0"))
 	must(t, err)
 	s := newServer(cfg, zap.NewNop())
+	s.renamed = func(uint64) {}
 	must(t, s.open(t.Context()))
 	ctx, stop := context.WithCancel(context.Background())
 	stopped := make(chan error, 1)

@@ -48,7 +48,7 @@ func (s *server) listen() error {
 	if err := s.listenClient(); err != nil {
 		return err
 	}
-	return s.listenPeer()
+	return s.listenPeers()
 }
 
 // listenClient opens the port of the HTTP API, if it is enabled.
@@ -65,29 +65,55 @@ func (s *server) listenClient() error {
 	return nil
 }
 
-// listenPeer opens the peer port. Its connections time out when they make no progress. Only the handlers limit the
+// listenPeers opens the peer ports. Their connections time out when they make no progress. Only the handlers limit the
 // total duration of a request, because a snapshot may take a long time.
-func (s *server) listenPeer() error {
-	l, err := transport.Listen(s.cfg.ListenPeer)
-	if err != nil {
-		return conns.ListenError(err, s.cfg.ListenPeer, s.cfg.PeerFlag)
+func (s *server) listenPeers() error {
+	ports := s.cfg.PeerPorts()
+	maxConns := max(s.peerConns/len(ports), 1)
+	s.members = identity.NewMembers(&s.cfg, s.table)
+	s.peerListeners = nil
+
+	var withTLS []*identity.Listener
+	for _, e := range ports {
+		l, err := listenPeer(e, maxConns)
+		if err != nil {
+			return err
+		}
+		if e.TLS {
+			tlsConfig := s.peerID.PeerPortTLS(s.members.Check)
+			maxHandshakes := maxConns / 4
+			secured := identity.Listen(l, tlsConfig, s.cfg.Insecure, maxHandshakes, logging.RateLimited(s.log))
+			withTLS = append(withTLS, secured)
+			l = secured
+		}
+		s.peerListeners = append(s.peerListeners, l)
 	}
-	bounded := conns.NewBoundedListener(l, s.peerConns)
+	s.peerTLS.Store(&withTLS)
+	return nil
+}
+
+// listenPeer opens one peer port, without TLS.
+func listenPeer(e config.Endpoint, maxConns int) (net.Listener, error) {
+	l, err := transport.Listen(e.Addr)
+	if err != nil {
+		return nil, conns.ListenError(err, e.Addr, e.Flag)
+	}
+	bounded := conns.NewBoundedListener(l, maxConns)
 	bounded.Wrap = func(c net.Conn, release func()) net.Conn {
 		return transport.Conn(&conns.SlotConn{Conn: c, Release: release})
 	}
-	if s.peerID == nil {
-		s.peerListener = bounded
-		return nil
-	}
+	return bounded, nil
+}
 
-	s.members = identity.NewMembers(&s.cfg, s.table)
-	tlsConfig := s.peerID.PeerPortTLS(s.members.Check)
-	maxHandshakes := s.peerConns / 4
-	secured := identity.Listen(bounded, tlsConfig, s.cfg.Insecure, maxHandshakes, logging.RateLimited(s.log))
-	s.peerListener = secured
-	s.peerTLS.Store(secured)
-	return nil
+// closePeerConns closes the connections to the peer ports that use TLS.
+func (s *server) closePeerConns() {
+	listeners := s.peerTLS.Load()
+	if listeners == nil { // the ports are not open yet
+		return
+	}
+	for _, l := range *listeners {
+		l.CloseConns()
+	}
 }
 
 // listenHealth opens the ports for health checks and metrics.
@@ -127,7 +153,9 @@ func (s *server) addServers(reg *prometheus.Registry) error {
 	counts := httpapi.NewMetrics(reg, rules)
 	allMetrics := s.gatherer(reg)
 
-	s.addPort(transport.NewServer(s.peerHandler(), s.log), s.peerListener, rules)
+	for _, l := range s.peerListeners {
+		s.addPort(transport.NewServer(s.peerHandler(), s.log), l, rules)
+	}
 	handler := httpapi.New(s.store, s.store.routes(), limits, rules, counts, allMetrics, s.log)
 	if s.clientListener != nil {
 		s.ports = append(s.ports, port{portServer: conns.NewServer(handler, s.log), listener: s.clientListener, clients: true})
@@ -165,6 +193,7 @@ func (s *server) apiLimits() frontend.Limits {
 		MaxExports:     config.MaxExports,
 		Memory:         access.NewMemory(s.cfg.CapBuffer(config.MaxClientBytes)),
 		MaxHeap:        s.cfg.MaxHeap(),
+		Etcd:           s.cfg.EtcdLimits,
 		AbortLog:       logging.Sampled(s.log),
 	}
 }
@@ -275,5 +304,11 @@ func (s *server) table() *membership.Table {
 	return &membership.Table{}
 }
 
-// trimAddr returns the address of a listener, with * for all interfaces.
-func trimAddr(l net.Listener) string { return strings.Replace(l.Addr().String(), "[::]", "*", 1) }
+// trimAddr returns the addresses of listeners, with * for all interfaces.
+func trimAddr(listeners ...net.Listener) string {
+	var addrs []string
+	for _, l := range listeners {
+		addrs = append(addrs, strings.Replace(l.Addr().String(), "[::]", "*", 1))
+	}
+	return strings.Join(addrs, ",")
+}

@@ -216,8 +216,8 @@ func peerPort(t *testing.T, n *testNode) (url string) {
 		Node: n.node, Log: zap.NewNop(),
 	})
 	s := &server{cfg: config.Config{ListenPeer: "127.0.0.1:0"}, peerConns: 64, node: n.node, store: n.store, tr: tr}
-	must(t, s.listenPeer())
-	l := s.peerListener
+	must(t, s.listenPeers())
+	l := s.peerListeners[0]
 	srv := &http.Server{Handler: s.peerHandler()}
 	go func() { _ = srv.Serve(l) }()             // until it is closed
 	t.Cleanup(func() { tr.Stop(); srv.Close() }) // in this order: streams end with the transport

@@ -706,7 +706,7 @@ func TestPortsRejectWebPages(t *testing.T) {
 			}
 		}
 	}
-	peer := rawhttp.Dial(t, s.peerListener.Addr().String())
+	peer := rawhttp.Dial(t, s.peerListeners[0].Addr().String())
 	peer.Send("GET /pontoon/cluster HTTP/1.1\r\nHost: proxy.example\r\nSec-Pontoon-Peer: 1\r\n\r\n")
 	if r := peer.Response("GET"); r.Status != 200 {
 		t.Errorf("a member behind a proxy gets %+v", r)

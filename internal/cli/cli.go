@@ -203,7 +203,10 @@ func etcdCommand() *cobra.Command {
 
 The member opens only the ports that these settings specify. It logs the settings that it ignores, and does not
 start if it cannot honor one that affects security or data. Use PONTOON_* variables for features that etcd lacks,
-such as PONTOON_INITIAL_DATA, or PONTOON_LISTEN_CLIENT for the console and the whole HTTP API.
+such as PONTOON_BACKUP_DIR, or PONTOON_LISTEN_CLIENT for the console and the whole HTTP API.
+
+If the data directory is from etcd 3.5 to 3.7 or from etcdutl snapshot restore, the member continues with its data,
+once a majority of the members run Pontoon. See docs/move-from-etcd.md for the steps and the way back.
 
 Commands such as pontoon status, history, undo and backup work at the member's client URL, with the
 flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user. See docs/etcd.md for details.

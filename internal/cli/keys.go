@@ -65,7 +65,7 @@ func putCommand() *cobra.Command {
 				fmt.Fprintln(c.ErrOrStderr(), "enter the value, then press Ctrl-D")
 			}
 			var err error
-			in := io.LimitReader(stdin(c.Command), 17<<20) // more than any member accepts
+			in := io.LimitReader(stdin(c.Command), 33<<20) // more than any member accepts
 			if value, err = io.ReadAll(in); err != nil {
 				return err
 			}

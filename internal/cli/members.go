@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"math"
 	"net/http"
 	"net/url"
 	"slices"
@@ -162,17 +163,34 @@ func (c *call) listMembers() error {
 		return err
 	}
 	rows := []string{"ID\tROLE\tPEERS\tCLIENTS"}
+	if slices.ContainsFunc(members, func(m api.Member) bool { return etcdID(m) != "" }) {
+		rows[0] += "\tETCD ID"
+	}
 	for _, m := range members {
 		if m.Leader {
 			m.Role = api.RoleLeader
 		}
-		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%s", m.ID, m.Role, strings.Join(m.PeerURLs, ","), m.ClientURL))
+		row := fmt.Sprintf("%d\t%s\t%s\t%s", m.ID, m.Role, strings.Join(m.PeerURLs, ","), m.ClientURL)
+		if id := etcdID(m); id != "" {
+			row += "\t" + id
+		}
+		rows = append(rows, row)
 	}
 	return c.print(api.MemberList{Members: members}, table(rows))
 }
 
+// etcdID returns the ID of m in hexadecimal, as etcdctl shows it, if it is one of the long IDs that a cluster inherits
+// from etcd. For a short ID it returns "", because "10" or "db" could be mistaken for another member's ID or host.
+func etcdID(m api.Member) string {
+	if m.ID <= math.MaxUint32 {
+		return ""
+	}
+	return strconv.FormatUint(m.ID, 16)
+}
+
 const memberHelp = `MEMBER is an ID or an address: a peer URL or client URL, its HOST:PORT, or a host with only one member.
-Prefer the address, because a member that has lost its data gets a new ID, which differs from its --id.`
+Prefer the address, because a member that has lost its data gets a new ID, which differs from its --id.
+IDs are decimal; the long IDs of a former etcd cluster can also be hexadecimal, as etcdctl shows them.`
 
 // findMember returns the member that name identifies (see memberHelp), and the list of all members.
 func (c *call) findMember(name string) (api.Member, []api.Member, error) {
@@ -193,17 +211,20 @@ func (c *call) findMember(name string) (api.Member, []api.Member, error) {
 
 // hasName reports whether name is the ID or an address of m. The scheme does not matter, as in the member table.
 func hasName(m api.Member, name string) bool {
+	if id := etcdID(m); id != "" && strings.EqualFold(name, id) {
+		return true
+	}
 	if id, err := strconv.ParseUint(name, 10, 64); err == nil {
 		return id == m.ID
 	}
 	// If name has no port, want is empty and matches no URL.
-	want, _ := membership.ParseURL("http://" + strings.TrimPrefix(strings.TrimPrefix(name, "http://"), "https://"))
+	want, _ := membership.ParseURL(membership.WithScheme("http", name))
 	return slices.ContainsFunc(append([]string{m.ClientURL}, m.PeerURLs...), func(address string) bool {
 		u, err := membership.ParseURL(address)
 		if err != nil {
 			return false
 		}
-		return u == want || strings.EqualFold(membership.Host(u), strings.Trim(name, "[]"))
+		return membership.SameAddress(u, want) || strings.EqualFold(membership.Host(u), strings.Trim(name, "[]"))
 	})
 }
 

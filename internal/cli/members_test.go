@@ -105,6 +105,47 @@ func TestMemberNames(t *testing.T) {
 	}
 }
 
+// The long IDs from etcd are shown and accepted in both notations. A short ID is always decimal.
+func TestMemberIDsFromEtcd(t *testing.T) {
+	members := []api.Member{
+		{ID: 16, Role: api.RoleVoter, PeerURLs: []string{"http://a:1"}},
+		{ID: 0x1234567890123456, Role: api.RoleVoter, PeerURLs: []string{"http://b:1"}},
+		{ID: 0x8e9e05c52164694d, Role: api.RoleVoter, PeerURLs: []string{"http://c:1"}},
+		{ID: 0x8e9e05c52164694e, Role: api.RoleVoter, PeerURLs: []string{"http://d:1"}},
+	}
+	for name, want := range map[string][]uint64{
+		"16":                   {16},
+		"10":                   nil,
+		"":                     nil,
+		"1234567890123456":     {0x1234567890123456},
+		"8e9e05c52164694d":     {0x8e9e05c52164694d},
+		"8E9E05C52164694E":     {0x8e9e05c52164694e},
+		"10276657743932975437": {0x8e9e05c52164694d},
+	} {
+		var got []uint64
+		for _, m := range members {
+			if hasName(m, name) {
+				got = append(got, m.ID)
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%q names the members %d, want %d", name, got, want)
+		}
+	}
+
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(api.MemberList{Members: members[2:]}) // if it fails, the client reports it
+	}))
+	defer member.Close()
+	const want = `ID                    ROLE   PEERS       CLIENTS  ETCD ID
+10276657743932975437  voter  http://c:1           8e9e05c52164694d
+10276657743932975438  voter  http://d:1           8e9e05c52164694e
+`
+	if _, got, stderr := runCommand(t, "members", "--endpoints", member.URL); got != want {
+		t.Errorf("got\n%s%swant\n%s", got, stderr, want)
+	}
+}
+
 func TestMembersRemove(t *testing.T) {
 	const (
 		one, two  = "member 1 (https://10.0.0.1:9021)", "member 2 (https://[fd00::2]:9021)"

@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/replication/join"
 )
 
@@ -39,6 +40,7 @@ other members back, start them without their old data and with --replace.`,
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only print where the member's log ends")
 	_ = c.MarkFlagRequired("data-dir") // it fails only if there is no such flag
 	c.RunE = runE(func(c *cobra.Command) error {
+		dir = config.LocateData(dir)
 		if err := becomeOwner(dir); err != nil {
 			return err
 		}

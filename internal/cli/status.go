@@ -204,7 +204,7 @@ func (s survey) table() string {
 
 // describeUndo says how far back undo reaches.
 func (s survey) describeUndo(now time.Time) string {
-	text := "the history is empty"
+	text := "no change has a recorded time yet" // changes that were made in etcd have none
 	if since := s.historyStart(); !since.IsZero() {
 		text = fmt.Sprintf("every change since %s (%s)", since.In(now.Location()).Format("Mon 15:04"), roughly(now.Sub(since)))
 	}

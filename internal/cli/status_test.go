@@ -209,7 +209,7 @@ func TestStatusUndoAndBackups(t *testing.T) {
 		want    string
 		advice  string // its start
 	}{
-		"new": {backups: [4]*api.BackupStatus{{}}, want: "Undo:    the history is empty\nBackups: none yet\n"},
+		"new": {backups: [4]*api.BackupStatus{{}}, want: "Undo:    no change has a recorded time yet\nBackups: none yet\n"},
 		"off": {
 			since:  now.Add(time.Second),
 			want:   "Undo:    every change since Wed 09:12 (0 s)\nBackups: off\n",

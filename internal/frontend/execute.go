@@ -37,7 +37,7 @@ func (r *Request) TxnMemory(s Store, cost kv.TxnCost) (n int64, err error) {
 	ctx, cancel := r.WithDeadline()
 	defer cancel()
 	err = s.Read(ctx, ReadOptions{Stale: true}, false, func(v *kv.View) error {
-		if cost.KeptBytes(v) > kv.MaxKeptBytes {
+		if len(cost.Kept) > 1 && cost.KeptBytes(v) > kv.MaxKeptBytes {
 			return errs.TooLarge
 		}
 		n = cost.Memory(v)

@@ -10,6 +10,7 @@
 package frontend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/base/config"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
@@ -92,8 +94,8 @@ type ReadOptions struct {
 	Revision    int64 // zero means the current revision
 }
 
-// MaxEtcdRequest is the size of the largest request to etcd's API, in bytes. It is etcd's default.
-const MaxEtcdRequest = 3 << 19
+// DefaultEtcdRequest is etcd's default request size limit, in bytes.
+const DefaultEtcdRequest = 3 << 19
 
 // Limits are the limits for a single client and for all clients of a member. See docs/decisions/limits.md for the
 // rationale.
@@ -110,4 +112,8 @@ type Limits struct {
 	MaxHeap        int64         // live heap at which the member rejects writes (see Pin); zero means no limit
 	AbortLog       *zap.Logger   // logs the requests that a Pin aborts; required if MaxHeap is set
 	Memory         *access.Memory
+	Etcd           config.EtcdLimits
 }
+
+// MaxEtcdRequest returns the size limit for a request to etcd's API, in bytes.
+func (l *Limits) MaxEtcdRequest() int { return cmp.Or(l.Etcd.RequestBytes, DefaultEtcdRequest) }

@@ -7,9 +7,9 @@
 // known.txt lists the tests that cannot pass, and why. The run fails if any other test fails, or if one of these
 // passes.
 //
-// Four suites are our own: differences sends the same requests to etcd and to Pontoon, and snapshots moves data between
-// them. The others cause faults during the tests: robustness uses etcd's test traffic and model, and programs runs
-// programs that were written for etcd.
+// Five suites are our own: differences sends the same requests to etcd and to Pontoon, and snapshots moves data between
+// them. The others cause faults during the tests: swap replaces etcd's members with Pontoon, robustness uses etcd's
+// test traffic and model, and programs runs programs that were written for etcd.
 package main
 
 import (
@@ -85,6 +85,7 @@ var suites = []suite{
 	},
 	{name: "differences", packages: []string{"pontoon/tests/etcd/differences"}},
 	{name: "snapshots", packages: []string{"pontoon/tests/etcd/snapshots"}},
+	{name: "swap", packages: []string{"pontoon/tests/etcd/swap"}},
 	{name: "robustness", packages: []string{"pontoon/tests/etcd/robustness"}},
 	{name: "programs", packages: []string{"pontoon/tests/etcd/programs"}},
 }

@@ -24,7 +24,9 @@ func TestProcessNamedEtcd(t *testing.T) {
 		}
 	}
 	harness.Run(t, harness.Command(dir, nil, etcd, "--auto-tls")).WantFailure(2, "cannot honor --auto-tls")
-	harness.Run(t, harness.Command(dir, nil, etcd, "--data-dir", "data")).WantFailure(1, "etcdctl snapshot save")
+	harness.WriteFile(t, dir, "data/member/wal/0.wal", "")
+	damaged := harness.Command(dir, nil, etcd, "--data-dir", "data", "--listen-peer-urls", "http://127.0.0.1:0")
+	harness.Run(t, damaged).WantFailure(1, "but not its database")
 	if files, err := fs.Glob(os.DirFS(dir), "data/*"); err != nil || fmt.Sprint(files) != "[data/member]" {
 		t.Errorf("etcd's data directory contains %q: %v", files, err)
 	}
@@ -32,5 +34,5 @@ func TestProcessNamedEtcd(t *testing.T) {
 	other.Start(1)
 	other.KillAll()
 	harness.Must(t, os.MkdirAll(filepath.Join(other.DataDir(1), "member/wal"), 0o700))
-	other.Spawn(1).WantFailure(1, "to continue with Pontoon's data")
+	other.Spawn(1).WantFailure(1, "move that directory away")
 }

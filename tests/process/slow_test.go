@@ -420,7 +420,7 @@ func TestProcessAsEtcd(t *testing.T) {
 	for _, m := range all {
 		m.waitReady()
 	}
-	if os.MkdirAll(filepath.Join(all[0].dir, "m.etcd", "member"), 0o700) == nil {
+	if os.WriteFile(filepath.Join(all[0].dir, "m.etcd", "member", "snap", "db"), nil, 0o600) == nil {
 		t.Error("etcd could start in the data directory")
 	}
 	c := all[0].dial(t, "", "")
@@ -456,6 +456,64 @@ func TestProcessAsEtcd(t *testing.T) {
 	}
 	if got := all[2].Metric("etcd_server_proposals_committed_total"); got == 0 {
 		t.Error("etcd's metrics are missing")
+	}
+}
+
+// The largest requests that etcd's settings allow are replicated, survive a restart, and can be returned by a
+// transaction. The log goes to its file, and names only settings that the member accepts.
+func TestProcessEtcdSettings(t *testing.T) {
+	t.Parallel()
+	const requestBytes, txnOps = 32 << 20, 10_000
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	env := []string{
+		fmt.Sprint("ETCD_MAX_REQUEST_BYTES=", requestBytes),
+		fmt.Sprint("ETCD_MAX_TXN_OPS=", txnOps),
+		"ETCD_LOG_OUTPUTS=etcd.log,stderr",
+		"ETCD_HEARTBEAT_INTERVAL=500", // a busy machine needs time for such messages
+		"ETCD_ELECTION_TIMEOUT=3000",
+	}
+	all := []*etcdMember{newEtcdMember(t, "a"), newEtcdMember(t, "b")}
+	all[0].start(t, all, env...)
+	all[0].WaitForLog("once all members in --initial-cluster are running")
+	all[1].start(t, all, env...)
+	all[0].waitReady()
+	all[1].waitReady()
+	log, err := os.ReadFile(filepath.Join(all[0].dir, "etcd.log"))
+	if err != nil || !strings.Contains(string(log), "ready to serve client requests") {
+		t.Errorf("the log file has %q, %v", log, err)
+	}
+
+	c, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{all[0].url}, MaxCallSendMsgSize: 2 * requestBytes, Logger: zap.NewNop(),
+	})
+	harness.Must(t, err)
+	defer c.Close()
+	value := strings.Repeat("v", requestBytes-100)
+	harness.Must(t, errorOf(c.Put(ctx, "large", value)))
+	if _, err := c.Put(ctx, "larger", value+value[:100]); !errors.Is(err, rpctypes.ErrRequestTooLarge) {
+		t.Errorf("a request above the limit: %v", err)
+	}
+
+	var absent []clientv3.Cmp
+	var puts []clientv3.Op
+	for i := range txnOps {
+		absent = append(absent, clientv3.Compare(clientv3.Version(fmt.Sprint(i)), "=", 0))
+		puts = append(puts, clientv3.OpPut(fmt.Sprint(i), "v"))
+	}
+	harness.Must(t, errorOf(c.Txn(ctx).If(absent...).Then(puts...).Else(puts...).Commit()))
+	if _, err := c.Txn(ctx).Then(append(puts, clientv3.OpGet("a"))...).Commit(); !errors.Is(err, rpctypes.ErrTooManyOps) {
+		t.Errorf("a transaction above the limit: %v", err)
+	}
+
+	all[1].Kill()
+	all[1].start(t, all, env...)
+	all[1].waitReady()
+	keep := clientv3.OpPut("large", "", clientv3.WithIgnoreValue())
+	r, err := all[1].dial(t, "", "").Txn(ctx).Then(keep, clientv3.OpGet("large")).Commit()
+	harness.Must(t, err)
+	if got := r.Responses[1].GetResponseRange().GetKvs(); len(got) != 1 || string(got[0].Value) != value {
+		t.Errorf("a transaction returned %d keys, or the wrong value", len(got))
 	}
 }
 

@@ -23,6 +23,30 @@ type Endpoint struct {
 // HTTPPort returns the port of the HTTP API. Its address is empty if the API is disabled.
 func (c *Config) HTTPPort() Endpoint { return Endpoint{c.ListenClient, c.ClientFlag, c.Secure()} }
 
+// PeerPorts returns the ports for peers. There is only one, except with AsEtcd.
+func (c *Config) PeerPorts() []Endpoint {
+	if !c.AsEtcd {
+		return []Endpoint{{c.ListenPeer, c.PeerFlag, c.PeerTLS()}}
+	}
+	return c.endpoints(c.ListenPeer, c.PeerFlag, "--listen-peer-urls", c.PeerTLS())
+}
+
+// ListensWithSchemeOf reports whether one of the peer ports accepts the scheme of url.
+func (c *Config) ListensWithSchemeOf(url string) bool {
+	return slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool { return e.TLS == isHTTPS(url) })
+}
+
+// ServesPeerURL reports whether this member can get a new peer URL without a restart.
+func (c *Config) ServesPeerURL(url string) bool {
+	if !c.AsEtcd {
+		return membership.SameAddress(url, c.PeerURL())
+	}
+	return url == c.PeerURL() || slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool {
+		_, port, _ := net.SplitHostPort(e.Addr) // checkPorts reports the error
+		return e.TLS == isHTTPS(url) && net.JoinHostPort(c.reachableHost(e), port) == membership.Address(url)
+	})
+}
+
 // EtcdPorts returns the ports of etcd's API.
 func (c *Config) EtcdPorts() []Endpoint {
 	return c.endpoints(c.ListenEtcd, "--listen-etcd", "--listen-client-urls", c.Secure())
@@ -73,7 +97,7 @@ func (c *Config) completeAddresses() error {
 		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
 	}
 
-	c.PeerFlag = cmp.Or(c.PeerFlag, "--listen-peer")
+	c.PeerFlag = "--listen-peer"
 	if c.ListenPeer == "" {
 		c.PeerFlag = "--cluster"
 		u, err := url.Parse(c.PeerURL())
@@ -97,8 +121,7 @@ func (c *Config) completeAddresses() error {
 
 // checkPorts rejects invalid addresses, and those that other machines can reach without credentials.
 func (c *Config) checkPorts() error {
-	peer := Endpoint{Addr: c.ListenPeer, Flag: c.PeerFlag}
-	for _, e := range append([]Endpoint{peer, c.HTTPPort()}, c.EtcdPorts()...) {
+	for _, e := range slices.Concat(c.PeerPorts(), []Endpoint{c.HTTPPort()}, c.EtcdPorts()) {
 		if err := e.checkSyntax(); err != nil {
 			return err
 		}
@@ -135,12 +158,12 @@ func (e Endpoint) checkSyntax() error {
 // checkAdvertised rejects invalid URLs for clients, and warns if etcd's clients would get a URL that they cannot reach.
 func (c *Config) checkAdvertised() error {
 	if c.AdvertiseClient != "" {
-		if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil {
+		if _, err := membership.ParseURL(c.AdvertiseClient); err != nil {
 			return usageError("--advertise-client: %v", err)
 		}
 	}
 	for _, u := range c.AdvertiseEtcd {
-		if _, err := membership.ParseClientURL(u); err != nil {
+		if _, err := membership.ParseURL(u); err != nil {
 			return usageError("--advertise-etcd: %v", err)
 		}
 	}

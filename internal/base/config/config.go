@@ -4,7 +4,10 @@
 //	config.go       Config, its flags, and their validation
 //	addresses.go    where the member listens, and which URLs it advertises
 //	etcd.go         etcd's flags, variables and configuration file, for pontoon etcd
-//	etcdtable.go    which of etcd's settings are translated, ignored or refused
+//	etcdpeers.go    etcd's settings for the peer ports and for the first start
+//	etcdtable.go    which of etcd's settings are honored, ignored or refused
+//	etcdoptions.go  etcd's settings for TLS, logins, request limits and the log
+//	etcdadvice.go   rewords messages so that they name etcd's settings
 //	credentials.go  the flags for secrets, certificates and the audit log
 //	values.go       types of flag values
 //	flags.go        parsing and error messages, which the client commands use as well
@@ -36,7 +39,8 @@ type Config struct {
 	FlagID       uint64                    // value of --id; ID differs from it if the member has replaced another one
 	Cluster      []membership.ClusterEntry // all members, this one included
 	ClusterToken string                    // distinguishes clusters whose members have the same URLs
-	wantsTLS     bool                      // Cluster was given with https URLs, which the member table does not keep
+	wantsTLS     bool                      // Cluster was given with https URLs, which Cluster does not keep
+	firstStart   etcdSettings              // with AsEtcd; see ApplyFirstStart
 	HasPeerURL   bool                      // this member's URL in Cluster was configured, and is not the default
 	Join         bool                      // join a running cluster, and never create one
 	Moved        bool                      // Cluster has newer addresses than the member table
@@ -47,7 +51,7 @@ type Config struct {
 	Port            int      // client port
 	ListenClient    string   // host:port; set by Parse if the flag is missing, except with AsEtcd
 	ClientFlag      string   // the flag that determined ListenClient, for error messages
-	ListenPeer      string   // host:port; set by Parse if the flag is missing
+	ListenPeer      string   // see PeerPorts; set by Parse if the flag is missing
 	PeerFlag        string   // the flag that determined ListenPeer
 	ListenDebug     string   // host:port for net/http/pprof; disabled if empty
 	ListenHealth    string   // addresses for health and metrics only, without tokens; see HealthPorts
@@ -56,7 +60,9 @@ type Config struct {
 	AdvertiseEtcd   []string // URLs in etcd's member list; Announcement provides the default
 	Name            string   // name in etcd's member list; Announcement provides the default
 	AdvertiseClient string   // URL shown in /v1/members; Announcement provides the default
-	DataDir         string   // set by Parse if the flag is missing
+	DataDir         string   // of Pontoon's files; see LocateData
+	EtcdDir         string   // the directory "member" that contains DataDir, if that is in etcd's layout; otherwise empty
+	ForceNewCluster bool     // etcd's --force-new-cluster
 	Credentials
 
 	Level            int    // highest feature level that this member supports
@@ -88,9 +94,13 @@ type Config struct {
 	// HistoryBytes is the memory for changes older than 10 minutes, in addition to the peak size of the data.
 	HistoryBytes int64
 	memory       int64 // bytes that this process may use, or 0 if unknown
+	EtcdLimits   EtcdLimits
 
 	LogLevel  zapcore.Level
 	LogFormat string // auto, console or json
+	// LogOutputs contains Stderr, Stdout or paths. Only etcd's settings change it and LogRotation.
+	LogOutputs  []string
+	LogRotation *LogRotation // nil if files are not rotated
 
 	Warnings []string // about the flags and the environment; the caller logs them
 }
@@ -101,6 +111,12 @@ const (
 	MaxExports     = 8         // concurrent exports, each of which pins a clone of the data; more get 429
 	MaxPastReads   = 4         // concurrent reads of older revisions; more wait until their deadline
 	MaxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
+)
+
+// The highest limits that package kv supports.
+const (
+	maxValueLimit  = 32 << 20 // kv.MaxValueSize
+	maxTxnOpsLimit = 10_000   // kv.MaxTxnItems
 )
 
 // minDiskReserve is the size of one segment of the log, plus what else can be written between two checks of the
@@ -135,6 +151,7 @@ func Default() Config {
 		HistoryBytes:   32 << 20,
 		LogLevel:       zapcore.InfoLevel,
 		LogFormat:      "auto",
+		LogOutputs:     []string{Stderr},
 	}
 }
 
@@ -318,8 +335,10 @@ func (c Config) parse(args, environ []string) (Config, error) {
 			return c, usageError("--%s is empty; omit it to use the default", name)
 		}
 	}
-	if !c.AsEtcd { // etcd's settings are always translated to --cluster.
+	if !c.AsEtcd {
 		c.HasPeerURL = fs.Changed("cluster")
+	} else if err := c.postponeFirstStart(); err != nil {
+		return c, err
 	}
 	if c.wantsTLS && !c.PeerTLS() && !c.Insecure {
 		return c, usageError("--cluster has https URLs, which require --secret-file, or --cert, --key and --ca")
@@ -401,8 +420,7 @@ func (c *Config) complete() error {
 	if err := c.completeAddresses(); err != nil {
 		return err
 	}
-	c.DataDir = cmp.Or(c.DataDir, "pontoon-"+strconv.FormatUint(c.ID, 10))
-	return nil
+	return c.locateData(cmp.Or(c.DataDir, "pontoon-"+strconv.FormatUint(c.ID, 10)))
 }
 
 func (c *Config) checkCluster() error {
@@ -438,8 +456,8 @@ func (c *Config) checkLimits() error {
 		return usageError("--snapshot-bytes must be at least 1")
 	case c.KeepSnapshots < 2:
 		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
-	case c.MaxValueBytes < 1 || c.MaxValueBytes > 16<<20:
-		return usageError("--max-value-bytes must be between 1 and 16MiB")
+	case c.MaxValueBytes < 1 || c.MaxValueBytes > maxValueLimit:
+		return usageError("--max-value-bytes must be between 1 and 32MiB")
 	case c.CatchUpBytes < 0, c.DiskReserve < 0, c.HistoryBytes < 0:
 		return usageError("--catch-up-bytes, --disk-reserve and --history-bytes must not be negative")
 	case c.DiskReserve > 0 && c.DiskReserve < minDiskReserve:
@@ -515,12 +533,13 @@ const (
 const minBuffer = 5 << 20
 
 // CapBuffer returns the maximum size of a queue or buffer in bytes. This is the wanted size, reduced to 1/16 of the
-// memory if that is less, but not reduced below minBuffer.
+// memory if that is less. It is not reduced below minBuffer, or so far that the largest request to etcd's API would not
+// fit into the half that one token may use.
 func (c *Config) CapBuffer(wanted int64) int64 {
 	if c.memory == 0 {
 		return wanted
 	}
-	return min(wanted, max(c.memory/16, minBuffer))
+	return min(wanted, max(c.memory/16, minBuffer, 3*int64(c.EtcdLimits.RequestBytes)))
 }
 
 // maxPeerConns is the maximum number of connections from peers. Each peer needs ten. More wait to be accepted.
@@ -576,6 +595,16 @@ func (c *Config) Rename(id uint64) {
 		}
 	}
 	c.ID = id
+}
+
+// SetPeerURL changes this member's URL in Cluster.
+func (c *Config) SetPeerURL(url string) {
+	c.Cluster = slices.Clone(c.Cluster)
+	for i, p := range c.Cluster {
+		if p.ID == c.ID {
+			c.Cluster[i].URL = url
+		}
+	}
 }
 
 // OtherURLs returns the URLs of the other members in --cluster.

@@ -322,7 +322,7 @@ func TestBackupDir(t *testing.T) {
 	for _, c := range []struct{ args, environ, want string }{
 		{"", "", "pontoon-1/backups"},
 		{"--data-dir /d", "PONTOON_BACKUP_DIR=", "/d/backups"},
-		{"etcd", "", "default.etcd/backups"},
+		{"etcd", "", "default.etcd/member/pontoon/backups"},
 		{"--backup-dir /b", "", "/b"},
 		{"--backup-dir=", "", ""},
 		{"--backup-dir off", "", ""},

@@ -29,6 +29,7 @@ type Credentials struct {
 	// independently. If Clients has a CA, each client needs a certificate.
 	AsEtcd       bool
 	MinTLS       uint16   // lowest TLS version for clients; zero selects the default
+	MaxTLS       uint16   // highest TLS version for clients; zero means no limit
 	CipherSuites []uint16 // for clients with TLS 1.2; nil selects the default
 }
 
@@ -46,10 +47,11 @@ func isValidCertAuth(s string) bool {
 // Certificate has the names of three PEM files, which were not issued from the cluster secret.
 type Certificate struct{ Cert, Key, CA string }
 
+func (c Certificate) isComplete() bool { return c.Cert != "" && c.Key != "" && c.CA != "" }
+
 // checkComplete returns an error if only some of the files are specified. prefix is the prefix of their flags.
 func (c Certificate) checkComplete(prefix string) error {
-	complete := c.Cert != "" && c.Key != "" && c.CA != ""
-	if complete || c == (Certificate{}) {
+	if c.isComplete() || c == (Certificate{}) {
 		return nil
 	}
 	return usageError("--%[1]scert, --%[1]skey and --%[1]sca must be used together "+
@@ -88,7 +90,7 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 // Secure reports whether this member has a certificate for clients.
 func (c *Credentials) Secure() bool { return c.SecretFile != "" || c.Clients.Cert != "" }
 
-// PeerTLS reports whether the peer port uses TLS.
+// PeerTLS reports whether this member has a certificate for peers.
 func (c *Credentials) PeerTLS() bool { return c.SecretFile != "" || c.ForPeers().Cert != "" }
 
 // ClientFlags returns the flags that a pontoon command needs to connect to a member with these credentials.
@@ -102,13 +104,18 @@ func (c *Credentials) ClientFlags() string {
 	return ""
 }
 
-// Schemes returns peer URLs with the scheme that is in use. The member table has http URLs even with TLS.
+// Schemes returns peer URLs with the schemes that this member uses to call them. With Pontoon's flags, members enable
+// TLS without changing their URLs, so the schemes in the member table are ignored.
 func (c *Credentials) Schemes(urls []string) (out []string) {
+	if c.AsEtcd {
+		return urls
+	}
+	scheme := "http"
+	if c.PeerTLS() {
+		scheme = "https"
+	}
 	for _, u := range urls {
-		if rest, ok := strings.CutPrefix(u, "http:"); ok && c.PeerTLS() {
-			u = "https:" + rest
-		}
-		out = append(out, u)
+		out = append(out, membership.WithScheme(scheme, u))
 	}
 	return out
 }
@@ -168,10 +175,12 @@ func (c *Config) checkExposed(e Endpoint) error {
   --insecure                no protection: anyone who can reach the ports can read and change all data`, e.Addr, e.Flag)
 }
 
-// PeerPortExposed reports whether other machines can use the peer port without a certificate.
+// PeerPortExposed reports whether other machines can use a peer port without a certificate.
 func (c *Config) PeerPortExposed() bool {
-	acceptsPlaintext := !c.PeerTLS() || c.Insecure
-	return acceptsPlaintext && !IsLoopback(c.ListenPeer)
+	return slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool {
+		acceptsPlaintext := !e.TLS || c.Insecure
+		return acceptsPlaintext && !IsLoopback(e.Addr)
+	})
 }
 
 // PeerPortAdvice is the warning for a member that requires clients to authenticate but has an exposed peer port.

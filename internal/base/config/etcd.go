@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,13 +11,10 @@ import (
 	"strconv"
 	"strings"
 
-	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	"go.yaml.in/yaml/v3"
-
-	"pontoon/internal/base/membership"
 )
 
-// This file translates etcd's settings into Pontoon's flags. etcdTable says which are translated, ignored or refused.
+// This file translates etcd's settings into Pontoon's flags. etcdTable says what happens to each of them.
 
 // ErrVersion is returned by Parse if etcd's command line asks for the version.
 var ErrVersion = errors.New("the version was requested")
@@ -30,7 +26,6 @@ type etcdSettings map[string]string
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
 	c.AsEtcd = true
-	c.PeerFlag = "--listen-peer-urls"
 
 	s, err := readEtcdSettings(args, environ)
 	if errors.Is(err, ErrHelp) || errors.Is(err, ErrVersion) {
@@ -44,7 +39,13 @@ func parseEtcd(args, environ []string) (Config, error) {
 	if err != nil {
 		return c, etcdUsageError(err)
 	}
-	return c.parse(flags, environ)
+
+	c.firstStart = s
+	c, err = c.parse(flags, environ)
+	if err != nil { // unlike the errors above, it names Pontoon's flags
+		return c, etcdAdviceError{err}
+	}
+	return c, nil
 }
 
 func etcdUsageError(err error) error { return usageError("%v (see pontoon help etcd)", err) }
@@ -173,9 +174,15 @@ func (s etcdSettings) value(name string) string {
 	return cmp.Or(s[name], setting.defaultValue)
 }
 
+// The values of booleans, in lowercase. They include those of YAML 1.1, which etcd uses for its configuration file.
+var (
+	falseValues = []string{"", "0", "f", "false", "n", "no", "off"}
+	trueValues  = []string{"1", "t", "true", "y", "yes", "on"}
+)
+
 // isSet reports whether a setting has a value that does not disable it.
 func (s etcdSettings) isSet(name string) bool {
-	return !slices.Contains([]string{"", "0", "f", "false", "no", "off"}, strings.ToLower(s[name]))
+	return !slices.Contains(falseValues, strings.ToLower(s[name]))
 }
 
 // translate returns Pontoon's flags. It stores the settings that have no flag, and its warnings, in c.
@@ -188,7 +195,7 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 	if err := s.checkSupport(c); err != nil {
 		return nil, err
 	}
-	if err := s.cluster(c, flags); err != nil {
+	if err := s.peerPorts(c, flags); err != nil {
 		return nil, err
 	}
 	if err := s.clientPorts(c, flags); err != nil {
@@ -198,6 +205,15 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 		return nil, err
 	}
 	if err := s.tlsOptions(c); err != nil {
+		return nil, err
+	}
+	if err := s.accessOptions(c); err != nil {
+		return nil, err
+	}
+	if err := s.requestLimits(c); err != nil {
+		return nil, err
+	}
+	if err := s.logOutputs(c); err != nil {
 		return nil, err
 	}
 
@@ -218,6 +234,7 @@ func (s etcdSettings) general(c *Config, flags map[string]string) error {
 	flags["data-dir"] = cmp.Or(s["data-dir"], c.Name+".etcd")
 	flags["cluster-token"] = s.value("initial-cluster-token")
 	flags["log-format"] = s["log-format"]
+	c.ForceNewCluster = s.isSet("force-new-cluster")
 
 	switch level := s["log-level"]; level {
 	case "dpanic", "panic", "fatal":
@@ -242,25 +259,38 @@ func (s etcdSettings) general(c *Config, flags map[string]string) error {
 
 // checkSupport returns an error for the settings that must not be ignored, and adds a warning about ignored ones.
 func (s etcdSettings) checkSupport(c *Config) error {
-	var refusedFlags, ignoredFlags []string
-	for _, name := range slices.Sorted(maps.Keys(s)) {
-		setting, known := findEtcdSetting(name) // only a configuration file can have unknown names
+	var refusals, ignoredFlags []string
+	for _, name := range s.names() {
+		setting, known := findEtcdSetting(name)
 		switch {
 		case !known, setting.treatment == ignored:
 			ignoredFlags = append(ignoredFlags, "--"+name)
+		case setting.kind == "bool" && s.isSet(name) && !slices.Contains(trueValues, strings.ToLower(s[name])):
+			return fmt.Errorf("--%s must be true or false, not %q", name, s[name])
 		case setting.treatment == refused && s.isSet(name) && s[name] != setting.defaultValue:
-			refusedFlags = append(refusedFlags, "--"+name)
+			refusals = append(refusals, fmt.Sprintf("--%s (%s)", name, setting.reason))
 		}
 	}
 
-	if len(refusedFlags) > 0 {
-		return fmt.Errorf("cannot honor %s; settings that affect security or data are never ignored, so remove them "+
-			"if you do not need them", strings.Join(refusedFlags, ", "))
+	if len(refusals) > 0 {
+		return fmt.Errorf("cannot honor %s; settings that affect security or data are never ignored, so the member "+
+			"starts only after you remove them", strings.Join(refusals, ", "))
 	}
 	if len(ignoredFlags) > 0 {
 		c.Warnings = append(c.Warnings, "these etcd settings are ignored: "+strings.Join(ignoredFlags, ", "))
 	}
 	return nil
+}
+
+// names returns the sorted names of the settings, including one for each feature gate.
+func (s etcdSettings) names() []string {
+	names := slices.Collect(maps.Keys(s))
+	for _, item := range splitList(s["feature-gates"]) {
+		gate, _, _ := strings.Cut(item, "=")
+		names = append(names, gatePrefix+strings.TrimSpace(gate))
+	}
+	slices.Sort(names)
+	return names
 }
 
 var etcdURL = regexp.MustCompile(`^https?://[^/]*:[0-9]+$`)
@@ -284,81 +314,6 @@ func (s etcdSettings) urls(name string) ([]string, error) {
 }
 
 func isHTTPS(url string) bool { return strings.HasPrefix(url, "https:") }
-
-// cluster translates the members and the peer port. A member has one peer URL. Its ID in a new cluster is its position
-// among the sorted names; package join looks up the IDs in an existing cluster.
-func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
-	own, err := s.urls("initial-advertise-peer-urls")
-	if err != nil {
-		return err
-	}
-
-	byName := map[string]string{}
-	for _, entry := range splitList(cmp.Or(s["initial-cluster"], c.Name+"="+own[0])) {
-		name, url, _ := strings.Cut(entry, "=")
-		if _, err := membership.ParseURL(url); err != nil {
-			return fmt.Errorf("--initial-cluster: %q is not NAME=URL: %w", entry, err)
-		}
-		if byName[name] == "" { // a member with several URLs is listed once for each; use the first
-			byName[name] = url
-		}
-	}
-	names := slices.Sorted(maps.Keys(byName))
-	var urls []string
-	for _, name := range names {
-		urls = append(urls, byName[name])
-	}
-
-	self := slices.Index(names, c.Name)
-	if self < 0 { // it may have been renamed
-		self = slices.Index(urls, own[0])
-	}
-	state := s.value("initial-cluster-state")
-	switch {
-	case self < 0:
-		return fmt.Errorf("--initial-cluster does not contain this member, whose --name is %s", c.Name)
-	case state != "new" && state != "existing":
-		return fmt.Errorf("--initial-cluster-state must be new or existing, not %q", state)
-	case slices.ContainsFunc(urls, func(u string) bool { return isHTTPS(u) != isHTTPS(urls[0]) }):
-		return errors.New("--initial-cluster cannot mix http and https URLs")
-	}
-
-	flags["id"] = strconv.Itoa(self + 1)
-	flags["cluster"] = strings.Join(urls, ",")
-	c.HasPeerURL = s["initial-advertise-peer-urls"] != "" || s["initial-cluster"] != ""
-	flags["join"] = strconv.FormatBool(state == "existing")
-	return s.peerPort(c, flags, urls[self])
-}
-
-// peerPort selects one of the URLs in --listen-peer-urls: own, which is this member's peer URL, if it is listed;
-// otherwise the first that other machines can reach; otherwise the first.
-func (s etcdSettings) peerPort(c *Config, flags map[string]string, own string) error {
-	all, err := s.urls("listen-peer-urls")
-	if err != nil {
-		return err
-	}
-	reachable := func(u string) bool { return !isLoopbackHost(membership.Host(u)) }
-	listen := all[0]
-	if slices.Contains(all, own) {
-		listen = own
-	} else if i := slices.IndexFunc(all, reachable); i >= 0 {
-		listen = all[i]
-	}
-
-	if len(all) > 1 {
-		c.Warnings = append(c.Warnings, "--listen-peer-urls has several addresses; only "+listen+" is used")
-	}
-	if isHTTPS(own) && !isHTTPS(listen) {
-		return fmt.Errorf("--listen-peer-urls must have an https URL, because the peer URL is %s", own)
-	}
-	if isHTTPS(listen) && s["peer-trusted-ca-file"] == "" {
-		return errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other")
-	}
-
-	_, hostPort, _ := strings.Cut(listen, "://")
-	flags["listen-peer"] = hostPort
-	return s.certificate(c, flags, "peer-", []string{listen})
-}
 
 // clientPorts translates the ports for clients and for metrics.
 func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
@@ -437,36 +392,4 @@ func (s etcdSettings) timing(flags map[string]string) error {
 	flags["heartbeat"] = fmt.Sprint(heartbeat, "ms")
 	flags["election-ticks"] = fmt.Sprint(max(election/heartbeat, 3))
 	return nil
-}
-
-// tlsOptions translates the restrictions on TLS. Peers always use TLS 1.3, which satisfies all of them.
-func (s etcdSettings) tlsOptions(c *Config) (err error) {
-	c.MinTLS, err = tlsutil.GetTLSVersion(s["tls-min-version"])
-	if err != nil {
-		return fmt.Errorf("--tls-min-version: %w", err)
-	}
-
-	names := splitList(s["cipher-suites"])
-	if len(names) == 0 || c.MinTLS == tls.VersionTLS13 { // the cipher suites of TLS 1.3 are not configurable
-		return nil
-	}
-	c.CipherSuites, err = tlsutil.GetCipherSuites(names)
-	if err != nil {
-		return fmt.Errorf("--cipher-suites: %w", err)
-	}
-	return nil
-}
-
-var etcdFlagNames = strings.NewReplacer(
-	"without --join", "with --initial-cluster-state=new",
-	"--cluster", "--initial-cluster",
-	"--initial-data", "PONTOON_INITIAL_DATA",
-)
-
-// WithFlagNames returns a message about joining a cluster, with the names of the settings that the operator has used.
-func (c *Config) WithFlagNames(message string) string {
-	if c.AsEtcd {
-		return etcdFlagNames.Replace(message)
-	}
-	return message
 }

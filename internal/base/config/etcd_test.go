@@ -12,8 +12,13 @@ import (
 	"time"
 )
 
+// parseAsEtcd returns the configuration of a member at its first start.
 func parseAsEtcd(args string, environ ...string) (Config, error) {
-	return Parse(strings.Fields("etcd "+args), environ)
+	c, err := Parse(strings.Fields("etcd "+args), environ)
+	if err == nil {
+		err = c.ApplyFirstStart()
+	}
+	return c, err
 }
 
 func TestHasPeerURL(t *testing.T) {
@@ -29,6 +34,9 @@ func TestHasPeerURL(t *testing.T) {
 		{"etcd", "ETCD_INITIAL_CLUSTER=default=http://localhost:1", true},
 	} {
 		cfg, err := Parse(strings.Fields(c.args), strings.Fields(c.variable))
+		if err == nil && cfg.AsEtcd {
+			err = cfg.ApplyFirstStart()
+		}
 		if err != nil || cfg.HasPeerURL != c.want {
 			t.Errorf("%s %s: %v, %v", c.variable, c.args, cfg.HasPeerURL, err)
 		}
@@ -38,7 +46,7 @@ func TestHasPeerURL(t *testing.T) {
 func TestEtcdDefaults(t *testing.T) {
 	c, err := parseAsEtcd("")
 	got := fmt.Sprintln(c.ID, c.Name, c.DataDir, c.Cluster, c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Warnings)
-	want := "1 default default.etcd [{1 http://localhost:2380}] localhost:2380 [{localhost:2379 --listen-client-urls false}] [] []\n"
+	want := "1 default default.etcd/member/pontoon [{1 http://localhost:2380}] http://localhost:2380 [{localhost:2379 --listen-client-urls false}] [] []\n"
 	if err != nil || got != want || c.ListenClient != "" {
 		t.Errorf("%s%v; HTTP API at %q", got, err, c.ListenClient)
 	}
@@ -88,7 +96,7 @@ func TestEtcdSettings(t *testing.T) {
 		}
 		c.ApplyMemoryLimit(4 << 30)
 		got := fmt.Sprintln(c.ID, c.Join, c.PeerURL(), c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Clients, c.ForPeers(), c.CertAuth)
-		want := "2 true http://10.0.0.2:2380 0.0.0.0:2380 " +
+		want := "2 true https://10.0.0.2:2380 https://127.0.0.1:2380,https://0.0.0.0:2380 " +
 			"[{127.0.0.1:2379 --listen-client-urls false} {10.0.0.2:2379 --listen-client-urls true}] " +
 			"[{0.0.0.0:2381 --listen-metrics-urls false}] {c k ca} {c2 k2 ca2} cn\n"
 		if got != want || c.MaxDataBytes != 2<<30 || c.MinTLS != tls.VersionTLS13 || c.ElectionTimeout() != 10*time.Second ||
@@ -106,10 +114,10 @@ func TestEtcdTable(t *testing.T) {
 		}
 		seen[setting.name] = true
 
-		flag := "--" + strings.Replace(setting.name, "*", "anything", 1)
-		c, err := parseAsEtcd(flag + "=1")
+		flag := "--" + setting.name
+		c, err := Parse([]string{"etcd", flag + "=1"}, nil)
 		isIgnored := slices.Contains(c.Warnings, "these etcd settings are ignored: "+flag)
-		isRefused := err != nil && strings.Contains(err.Error(), "cannot honor "+flag)
+		isRefused := err != nil && strings.Contains(err.Error(), "cannot honor "+flag+" ("+setting.reason+")")
 		if isIgnored != (setting.treatment == ignored) || isRefused != (setting.treatment == refused) {
 			t.Errorf("%s: warnings %q, error %v", flag, c.Warnings, err)
 		}
@@ -137,25 +145,24 @@ func TestEtcdLeniency(t *testing.T) {
 func TestEtcdRefusals(t *testing.T) {
 	const https = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k "
 	for args, want := range map[string]string{
-		"--client-cert-auht":                                                  "unknown flag --client-cert-auht",
-		"--max-foo=1":                                                         "unknown flag --max-foo",
-		"--peer-cert-allowed-nc=etcd":                                         "unknown flag --peer-cert-allowed-nc",
-		"grpc-proxy start":                                                    "unexpected argument",
-		"--auto-tls --wal-dir=/wal":                                           "cannot honor --auto-tls, --wal-dir",
-		"--peer-cert-allowed-cn=etcd":                                         "cannot honor",
-		"--client-cert-allowed-hostname=a":                                    "cannot honor",
-		"--client-crl-file=crl":                                               "cannot honor",
-		"--config=etcd.yaml":                                                  "cannot honor --config",
-		"--force-new-cluster":                                                 "cannot honor",
-		"--discovery-srv=example.com":                                         "cannot honor",
-		"--auth-token=jwt,ttl=10m":                                            "cannot honor",
-		"--listen-client-urls=unix://localhost:1":                             "is not http://host:port",
-		"--listen-client-urls=https://127.0.0.1:2379":                         "requires --cert-file",
-		https + "--client-cert-auth":                                          "requires --trusted-ca-file",
-		https + "--cipher-suites=NONE":                                        "--cipher-suites",
-		"--initial-cluster=a=http://a:1":                                      "does not contain this member",
-		"--initial-cluster=default=https://a:1":                               "must have an https URL",
-		"--initial-cluster=default=http://a:1,b=https://b:1":                  "cannot mix http and https",
+		"--client-cert-auht":                          "unknown flag --client-cert-auht",
+		`--force-new-cluster="false"`:                 "must be true or false",
+		"--max-foo=1":                                 "unknown flag --max-foo",
+		"--peer-cert-allowed-nc=etcd":                 "unknown flag --peer-cert-allowed-nc",
+		"grpc-proxy start":                            "unexpected argument",
+		"--auto-tls --wal-dir=/wal":                   "as files), --wal-dir (the WAL",
+		"--peer-cert-allowed-cn=etcd":                 "cannot honor",
+		"--client-cert-allowed-hostname=a":            "cannot honor",
+		"--client-crl-file=crl":                       "cannot honor",
+		"--config=etcd.yaml":                          "cannot honor --config",
+		"--discovery-srv=example.com":                 "cannot honor",
+		"--auth-token=jwt,ttl=10m":                    "cannot honor",
+		"--listen-client-urls=unix://localhost:1":     "is not http://host:port",
+		"--listen-client-urls=https://127.0.0.1:2379": "requires --cert-file",
+		https + "--client-cert-auth":                  "requires --trusted-ca-file",
+		https + "--cipher-suites=NONE":                "--cipher-suites",
+		"--initial-cluster=a=http://a:1":              "does not contain this member",
+		"--initial-cluster=default=https://a:1":       "must have an https URL",
 		"--listen-peer-urls=https://a:1 --peer-cert-file=c --peer-key-file=k": "requires --peer-trusted-ca-file",
 	} {
 		_, err := parseAsEtcd(args)
@@ -223,6 +230,7 @@ func TestEtcdGateway(t *testing.T) {
 		"--enable-grpc-gateway":       false,
 		"--enable-grpc-gateway=true":  false,
 		"--enable-grpc-gateway=false": true,
+		"--enable-grpc-gateway=n":     true,
 		"--enable-grpc-gateway=0":     true,
 	} {
 		c, err := parseAsEtcd(args)

@@ -16,83 +16,158 @@ type etcdSetting struct {
 	defaultValue string
 
 	treatment treatment
-	reason    string // why the setting is ignored or refused, or what a translated setting does
+
+	// reason says what the setting does, or what happens instead if it is ignored. For a refused setting, it is the
+	// advice in the error.
+	reason string
 }
 
-// A treatment is what Pontoon does with one of etcd's settings.
+// A treatment is what Pontoon does with one of etcd's settings. A setting that restricts access or TLS, or protects
+// data, is honored or refused, never ignored. Other settings are not refused, so that etcd's command lines keep
+// working.
 type treatment int
 
 const (
 	// An ignored setting is listed in a warning.
 	ignored treatment = iota
 
-	// A translated setting becomes part of Pontoon's configuration.
-	translated
+	// An honored setting becomes part of Pontoon's configuration, or asks for something that Pontoon always does. A
+	// value that cannot be honored is an error.
+	honored
 
-	// A refused setting keeps the member from starting, unless its value turns it off. A setting is refused if ignoring
-	// it would make the member less secure than its operator expects, or start it with the wrong data.
+	// A firstStart setting matters only while the member has no data. Afterward, it may be outdated.
+	firstStart
+
+	// A refused setting keeps the member from starting, unless its value turns it off.
 	refused
 )
 
 // Reasons that several settings share.
 const (
-	noSelfSigned   = "the member does not create self-signed certificates"
-	noRevocation   = "revoked certificates would be accepted"
-	noNameFilter   = "certificates with other names would be accepted"
-	onePeerCert    = "a member has one certificate for its peers"
-	noDiscovery    = "there is no discovery; use --initial-cluster"
-	noProxy        = "there is no proxy mode"
-	noV2           = "there is no v2 API"
-	noBackend      = "there is no bbolt backend"
-	ownHistory     = "Pontoon has its own rules for compaction"
-	ownSnapshots   = "Pontoon has its own rules for snapshots and the WAL"
-	ownLimits      = "Pontoon has its own limits"
-	ownChecks      = "Pontoon has its own consistency checks"
-	ownConnections = "Pontoon has its own settings for connections"
-	ownRaft        = "Pontoon has its own settings for raft"
-	ownLog         = "Pontoon has its own logging"
-	ownLevels      = "Pontoon uses feature levels instead"
-	noTracing      = "there is no distributed tracing"
-	oneClientCert  = "only --cert-file and --key-file are used"
-	obsolete       = "etcd ignores it too"
+	noLoopback     = "not needed: the member does not connect to its own client URLs"
+	peerNames      = "a peer's certificate must match its peer URL, not its source address"
+	alwaysCompared = "the members always compare checksums, about once a second"
+	alwaysVerified = "a member always verifies the checksums of its files when it starts"
+	alwaysKeepsTTL = "leases always keep their remaining TTL after elections and restarts"
+
+	noDiscovery = "there is no discovery; list the members in --initial-cluster"
+
+	noSelfSigned = "the member does not create certificates; provide them as files"
+	noRevocation = "revoked certificates would be accepted; replace the CA and the valid certificates instead"
+	noNameFilter = "certificates with other names would be accepted; use a CA that signs only the allowed ones"
+	onePeerCert  = "use one --peer-cert-file with the usages serverAuth and clientAuth"
+
+	ownHistory    = "changes are kept for 10 minutes to 48 hours; see PONTOON_HISTORY_BYTES"
+	noCompaction  = "old changes are discarded without batches or pauses to tune"
+	noBackend     = "no effect: the data is in memory, not in a bbolt file"
+	noDefrag      = "no effect: there is nothing to defragment"
+	noMlock       = "memory is not locked; turn off swap instead"
+	catchUpBySize = "the log for slow followers is limited by size; see PONTOON_CATCH_UP_BYTES"
+	keptFiles     = "two snapshots and their log are kept; see PONTOON_KEEP_SNAPSHOTS"
+	anyLearners   = "learners have no separate limit, because every new member starts as one"
+	noPings       = "the member sends no gRPC pings; TCP keepalives detect dead clients"
+	peerTimeouts  = "peer connections have fixed timeouts"
+	fixedProgress = "idle watches get a progress notification every 5 s"
+	noSlowLog     = "slow requests are not logged; use the latency metrics"
+	noTracing     = "no traces are sent"
+	noDowngrade   = "etcdctl downgrade is not supported; see PONTOON_MAX_LEVEL"
+	noProxy       = "no effect without --proxy, which is refused"
+	noV2          = "the v2 API is never served"
+	noGateGroups  = "no effect: each gate has a fixed behavior"
+	obsolete      = "etcd ignores it too"
 )
 
-// experimentalPrefix is the prefix of the only settings that share a row. These settings differ even between etcd's
-// patch releases, so a fixed list would reject valid ones.
-const experimentalPrefix = "experimental-"
+const (
+	// experimentalPrefix starts the names of settings that differ even between etcd's patch releases. Such a name is
+	// accepted with a warning if it has no row.
+	experimentalPrefix = "experimental-"
+
+	// gatePrefix starts the names of the rows for the items of --feature-gates.
+	gatePrefix = "feature-gates="
+)
 
 // etcdTable lists the settings of etcd 3.4 to 3.7, in the order of the help. It omits only --version and --help, which
 // readEtcdSettings handles, and the flags that etcd accepts for its own coverage tests.
 var etcdTable = []etcdSetting{
-	{"name", "string", "default", translated, "the member's name"},
-	{"data-dir", "path", "", translated, "the data directory (default NAME.etcd)"},
-	{"config-file", "path", "", translated, "a YAML or JSON file that replaces all flags and variables"},
-	{"listen-client-urls", "URLs", "http://localhost:2379", translated, "serve etcd's API, and /v1 for commands"},
-	{"listen-client-http-urls", "URLs", "", translated, "additional addresses for etcd's API"},
-	{"enable-grpc-gateway", "bool", "", translated, "false turns off etcd's JSON calls (/v3) and /v1"},
-	{"listen-metrics-urls", "URLs", "", translated, "serve metrics and health checks"},
-	{"listen-peer-urls", "URLs", "http://localhost:2380", translated, "listen for peers at one of these"},
-	{"advertise-client-urls", "URLs", "", translated, "the client URLs in the member list"},
-	{"initial-advertise-peer-urls", "URLs", "http://localhost:2380", translated, "the first is the peer URL"},
-	{"initial-cluster", "list", "", translated, "the members, as NAME=URL (default: only this member)"},
-	{"initial-cluster-state", "string", "new", translated, "new, or existing to join a cluster"},
-	{"initial-cluster-token", "string", "etcd-cluster", translated, "distinguishes clusters"},
-	{"cert-file", "path", "", translated, "the certificate for https client and metrics URLs"},
-	{"key-file", "path", "", translated, "the key of that certificate"},
-	{"trusted-ca-file", "path", "", translated, "the CAs for client certificates"},
-	{"client-cert-auth", "bool", "", translated, "authenticate clients by their certificate's common name"},
-	{"peer-cert-file", "path", "", translated, "the certificate for https peer URLs"},
-	{"peer-key-file", "path", "", translated, "the key of that certificate"},
-	{"peer-trusted-ca-file", "path", "", translated, "the CAs for peer certificates; required for https"},
-	{"peer-client-cert-auth", "bool", "", translated, "with https, members always verify each other"},
-	{"cipher-suites", "list", "", translated, "the cipher suites for clients that use TLS 1.2"},
-	{"tls-min-version", "string", "", translated, "TLS1.2 or TLS1.3; peers always use TLS 1.3"},
-	{"host-whitelist", "list", "*", translated, "the names allowed in a Host header"},
-	{"quota-backend-bytes", "number", "0", translated, "limits the memory that the data uses"},
-	{"heartbeat-interval", "number", "100", translated, "in milliseconds"},
-	{"election-timeout", "number", "1000", translated, "in milliseconds"},
-	{"log-level", "string", "", translated, "levels above error are treated as error"},
-	{"log-format", "string", "", translated, "json or console"},
+	{"name", "string", "default", honored, "the member's name"},
+	{"data-dir", "path", "", honored, "the data directory (default NAME.etcd)"},
+	{"config-file", "path", "", honored, "a YAML or JSON file that replaces all flags and variables"},
+	{"listen-client-urls", "URLs", "http://localhost:2379", honored, "serve etcd's API, and /v1 for commands"},
+	{"listen-client-http-urls", "URLs", "", honored, "additional addresses for etcd's API"},
+	{"enable-grpc-gateway", "bool", "", honored, "false turns off etcd's JSON calls (/v3) and /v1"},
+	{"listen-metrics-urls", "URLs", "", honored, "serve metrics and health checks"},
+	{"listen-peer-urls", "URLs", "http://localhost:2380", honored, "listen for peers"},
+	{"advertise-client-urls", "URLs", "", honored, "the client URLs in the member list"},
+	{"force-new-cluster", "bool", "", honored, "make this member the only one, unless a majority is running"},
+	{"cert-file", "path", "", honored, "the certificate for https client and metrics URLs"},
+	{"key-file", "path", "", honored, "the key of that certificate"},
+	{"trusted-ca-file", "path", "", honored, "the CAs for client certificates"},
+	{"client-cert-auth", "bool", "", honored, "authenticate clients by their certificate's common name"},
+	{"peer-cert-file", "path", "", honored, "the certificate for https peer URLs"},
+	{"peer-key-file", "path", "", honored, "the key of that certificate"},
+	{"peer-trusted-ca-file", "path", "", honored, "the CAs for peer certificates; required for https"},
+	{"peer-client-cert-auth", "bool", "", honored, "with https, members always verify each other"},
+	{"cipher-suites", "list", "", honored, "the cipher suites for clients that use TLS 1.2"},
+	{"tls-min-version", "string", "", honored, "TLS1.2 or TLS1.3; peers always use TLS 1.3"},
+	{"tls-max-version", "string", "", honored, "for clients; TLS1.2 is refused if peers use TLS"},
+	{"client-cert-file", "path", "", honored, noLoopback},
+	{"client-key-file", "path", "", honored, noLoopback},
+	{"peer-skip-client-san-verification", "bool", "", honored, peerNames},
+	{"cors", "list", "*", honored, "cross-origin requests are always rejected, even from these origins"},
+	{"auth-token", "string", "simple", honored, "simple, or jwt with priv-key; logins work on all members and do not expire"},
+	{"bcrypt-cost", "number", "10", honored, "password hashes always have the strength of cost 10; more is refused"},
+	{"host-whitelist", "list", "*", honored, "the public domain names allowed in a Host header"},
+	{"quota-backend-bytes", "number", "0", honored, "limits the memory that the data uses"},
+	{"max-request-bytes", "number", "", honored, "the size of a request, up to 32 MiB (default 1.5 MiB)"},
+	{"max-txn-ops", "number", "", honored, "the operations in a transaction, up to 10,000 (default 128)"},
+	{"max-concurrent-streams", "number", "", honored, "the gRPC calls on a connection; never more than 10,000"},
+	{"strict-reconfig-check", "bool", "", honored, "membership changes that would break the quorum are always rejected"},
+	{"pre-vote", "bool", "", honored, "elections always start with a pre-vote"},
+	{"corrupt-check-time", "duration", "", honored, alwaysCompared},
+	{"compact-hash-check-time", "duration", "", honored, alwaysCompared},
+	{"heartbeat-interval", "number", "100", honored, "in milliseconds"},
+	{"election-timeout", "number", "1000", honored, "in milliseconds"},
+	{"log-level", "string", "", honored, "levels above error are treated as error"},
+	{"log-format", "string", "", honored, "json or console"},
+	{"log-outputs", "list", "", honored, "stderr, stdout or files; default and systemd/journal mean stderr"},
+	{"log-output", "list", "", honored, "the former name of --log-outputs"},
+	{"enable-log-rotation", "bool", "", honored, "rotate the file in --log-outputs"},
+	{"log-rotation-config-json", "string", "", honored, "maxsize, maxage, maxbackups, localtime and compress"},
+	{"experimental-initial-corrupt-check", "bool", "", honored, alwaysVerified},
+	{"experimental-corrupt-check-time", "duration", "", honored, alwaysCompared},
+	{"experimental-compact-hash-check-enabled", "bool", "", honored, alwaysCompared},
+	{"experimental-compact-hash-check-time", "duration", "", honored, alwaysCompared},
+	{"experimental-enable-lease-checkpoint", "bool", "", honored, alwaysKeepsTTL},
+	{"experimental-enable-lease-checkpoint-persist", "bool", "", honored, alwaysKeepsTTL},
+	{"experimental-peer-skip-client-san-verification", "bool", "", honored, peerNames},
+	{"feature-gates", "list", "", honored, "each gate is listed separately"},
+	{gatePrefix + "InitialCorruptCheck", "", "", honored, alwaysVerified},
+	{gatePrefix + "CompactHashCheck", "", "", honored, alwaysCompared},
+	{gatePrefix + "LeaseCheckpoint", "", "", honored, alwaysKeepsTTL},
+	{gatePrefix + "LeaseCheckpointPersist", "", "", honored, alwaysKeepsTTL},
+
+	{"initial-advertise-peer-urls", "URLs", "http://localhost:2380", firstStart, "the first is the peer URL"},
+	{"initial-cluster", "list", "", firstStart, "the members, as NAME=URL (default: only this member)"},
+	{"initial-cluster-state", "string", "new", firstStart, "new, or existing to join a cluster"},
+	{"initial-cluster-token", "string", "etcd-cluster", firstStart, "distinguishes clusters"},
+	{"discovery", "string", "", firstStart, noDiscovery},
+	{"discovery-srv", "string", "", firstStart, noDiscovery},
+	{"discovery-token", "string", "", firstStart, noDiscovery},
+	{"discovery-endpoints", "list", "", firstStart, noDiscovery},
+	{"discovery-cacert", "path", "", firstStart, noDiscovery},
+	{"discovery-cert", "path", "", firstStart, noDiscovery},
+	{"discovery-dial-timeout", "duration", "", firstStart, noDiscovery},
+	{"discovery-fallback", "string", "", firstStart, noDiscovery},
+	{"discovery-insecure-skip-tls-verify", "bool", "", firstStart, noDiscovery},
+	{"discovery-insecure-transport", "bool", "", firstStart, noDiscovery},
+	{"discovery-keepalive-time", "duration", "", firstStart, noDiscovery},
+	{"discovery-keepalive-timeout", "duration", "", firstStart, noDiscovery},
+	{"discovery-key", "path", "", firstStart, noDiscovery},
+	{"discovery-password", "string", "", firstStart, noDiscovery},
+	{"discovery-proxy", "string", "", firstStart, noDiscovery},
+	{"discovery-request-timeout", "duration", "", firstStart, noDiscovery},
+	{"discovery-srv-name", "string", "", firstStart, noDiscovery},
+	{"discovery-user", "string", "", firstStart, noDiscovery},
 
 	{"auto-tls", "bool", "", refused, noSelfSigned},
 	{"peer-auto-tls", "bool", "", refused, noSelfSigned},
@@ -104,93 +179,56 @@ var etcdTable = []etcdSetting{
 	{"peer-cert-allowed-hostname", "list", "", refused, noNameFilter},
 	{"peer-client-cert-file", "path", "", refused, onePeerCert},
 	{"peer-client-key-file", "path", "", refused, onePeerCert},
-	{"auth-token", "string", "simple", refused, "there are no JWTs; only the default is accepted"},
-	{"auth-token-ttl", "number", "", refused, "a login is valid until the password changes"},
-	{"wal-dir", "path", "", refused, "the WAL is always in the data directory"},
-	{"force-new-cluster", "bool", "", refused, "use pontoon recover"},
-	{"discovery", "string", "", refused, noDiscovery},
-	{"discovery-srv", "string", "", refused, noDiscovery},
-	{"discovery-token", "string", "", refused, noDiscovery},
-	{"discovery-endpoints", "list", "", refused, noDiscovery},
-	{"proxy", "string", "", refused, noProxy},
+	{"auth-token-ttl", "number", "300", refused, "logins do not expire; to end a user's logins, change the password"},
+	{"wal-dir", "path", "", refused, "the WAL must be in the data directory; move its files to member/wal there"},
+	{"enable-v2", "bool", "", refused, "keys of the v2 API would be lost; copy those that you need to the v3 API"},
+	{"proxy", "string", "", refused, "there is no proxy mode; connect the clients to the members"},
 	{"config", "path", "", refused, "use --config-file"}, // etcd ignores it, and starts without the file's settings
 
 	{"auto-compaction-mode", "string", "", ignored, ownHistory},
 	{"auto-compaction-retention", "string", "", ignored, ownHistory},
-	{"compaction-batch-limit", "number", "", ignored, ownHistory},
-	{"compaction-sleep-interval", "duration", "", ignored, ownHistory},
-	{"snapshot-count", "number", "", ignored, ownSnapshots},
-	{"snapshot-catchup-entries", "number", "", ignored, ownSnapshots},
-	{"max-snapshots", "number", "", ignored, ownSnapshots},
-	{"max-wals", "number", "", ignored, ownSnapshots},
+	{"compaction-batch-limit", "number", "", ignored, noCompaction},
+	{"compaction-sleep-interval", "duration", "", ignored, noCompaction},
+	{"snapshot-count", "number", "", ignored, "snapshots depend on the size of the log; see PONTOON_SNAPSHOT_BYTES"},
+	{"snapshot-catchup-entries", "number", "", ignored, catchUpBySize},
+	{"max-snapshots", "number", "", ignored, keptFiles},
+	{"max-wals", "number", "", ignored, keptFiles},
 	{"backend-batch-interval", "duration", "", ignored, noBackend},
 	{"backend-batch-limit", "number", "", ignored, noBackend},
 	{"backend-bbolt-freelist-type", "string", "", ignored, noBackend},
-	{"bootstrap-defrag-threshold-megabytes", "number", "", ignored, noBackend},
-	{"memory-mlock", "bool", "", ignored, noBackend},
-	{"unsafe-no-fsync", "bool", "", ignored, "this setting cannot turn off syncing"},
-	{"max-concurrent-streams", "number", "", ignored, ownLimits},
-	{"max-learners", "number", "", ignored, ownLimits},
-	{"max-request-bytes", "number", "", ignored, ownLimits},
-	{"max-txn-ops", "number", "", ignored, ownLimits},
-	{"compact-hash-check-time", "duration", "", ignored, ownChecks},
-	{"corrupt-check-time", "duration", "", ignored, ownChecks},
-	{"initial-election-tick-advance", "bool", "", ignored, ownRaft},
-	{"pre-vote", "bool", "", ignored, ownRaft},
-	{"strict-reconfig-check", "bool", "", ignored, ownRaft},
-	{"grpc-keepalive-interval", "duration", "", ignored, ownConnections},
-	{"grpc-keepalive-min-time", "duration", "", ignored, ownConnections},
-	{"grpc-keepalive-timeout", "duration", "", ignored, ownConnections},
-	{"raft-read-timeout", "duration", "", ignored, ownConnections},
-	{"raft-write-timeout", "duration", "", ignored, ownConnections},
-	{"socket-reuse-address", "bool", "", ignored, ownConnections},
-	{"socket-reuse-port", "bool", "", ignored, ownConnections},
-	{"watch-progress-notify-interval", "duration", "", ignored, "Pontoon has its own interval"},
-	{"cors", "list", "", ignored, "only other members' consoles may send cross-origin requests"},
-	{"bcrypt-cost", "number", "", ignored, "Pontoon has its own settings for password hashes"},
-	{"client-cert-file", "path", "", ignored, oneClientCert},
-	{"client-key-file", "path", "", ignored, oneClientCert},
-	{"peer-skip-client-san-verification", "bool", "", ignored, "Pontoon has its own rules for verifying peers"},
-	{"self-signed-cert-validity", "number", "", ignored, noSelfSigned},
-	{"tls-max-version", "string", "", ignored, "TLS 1.3 is always allowed"},
-	{"debug", "bool", "", ignored, ownLog},
-	{"logger", "string", "", ignored, ownLog},
-	{"log-output", "list", "", ignored, ownLog},
-	{"log-outputs", "list", "", ignored, ownLog},
-	{"log-package-levels", "list", "", ignored, ownLog},
-	{"enable-log-rotation", "bool", "", ignored, ownLog},
-	{"log-rotation-config-json", "string", "", ignored, ownLog},
-	{"warning-apply-duration", "duration", "", ignored, ownLog},
-	{"warning-unary-request-duration", "duration", "", ignored, ownLog},
-	{"metrics", "string", "", ignored, "Pontoon has one set of metrics"},
-	{"enable-pprof", "bool", "", ignored, "use PONTOON_LISTEN_DEBUG"},
+	{"bootstrap-defrag-threshold-megabytes", "number", "", ignored, noDefrag},
+	{"memory-mlock", "bool", "", ignored, noMlock},
+	{"unsafe-no-fsync", "bool", "", ignored, "writes are always synced"},
+	{"max-learners", "number", "", ignored, anyLearners},
+	{"initial-election-tick-advance", "bool", "", ignored, "the first election has no separate setting"},
+	{"grpc-keepalive-interval", "duration", "", ignored, noPings},
+	{"grpc-keepalive-timeout", "duration", "", ignored, noPings},
+	{"grpc-keepalive-min-time", "duration", "", ignored, "clients may send a ping every 5 s"},
+	{"raft-read-timeout", "duration", "", ignored, peerTimeouts},
+	{"raft-write-timeout", "duration", "", ignored, peerTimeouts},
+	{"socket-reuse-address", "bool", "", ignored, "a port can always be reopened right after a restart"},
+	{"socket-reuse-port", "bool", "", ignored, "two processes cannot share a port"},
+	{"watch-progress-notify-interval", "duration", "", ignored, fixedProgress},
+	{"self-signed-cert-validity", "number", "", ignored, "no effect without --auto-tls or --peer-auto-tls, which are refused"},
+	{"debug", "bool", "", ignored, "only --log-level sets the level"},
+	{"log-package-levels", "list", "", ignored, "--log-level applies to all packages"},
+	{"logger", "string", "", ignored, "only --log-format sets the format"},
+	{"warning-apply-duration", "duration", "", ignored, noSlowLog},
+	{"warning-unary-request-duration", "duration", "", ignored, noSlowLog},
+	{"metrics", "string", "", ignored, "the same metrics are always exported"},
+	{"enable-pprof", "bool", "", ignored, "the client URLs serve no profiles; see PONTOON_LISTEN_DEBUG"},
 	{"enable-distributed-tracing", "bool", "", ignored, noTracing},
 	{"distributed-tracing-address", "string", "", ignored, noTracing},
 	{"distributed-tracing-instance-id", "string", "", ignored, noTracing},
 	{"distributed-tracing-sampling-rate", "number", "", ignored, noTracing},
 	{"distributed-tracing-service-name", "string", "", ignored, noTracing},
-	{"downgrade-check-time", "duration", "", ignored, ownLevels},
-	{"next-cluster-version-compatible", "bool", "", ignored, ownLevels},
-	{"discovery-cacert", "path", "", ignored, noDiscovery},
-	{"discovery-cert", "path", "", ignored, noDiscovery},
-	{"discovery-dial-timeout", "duration", "", ignored, noDiscovery},
-	{"discovery-fallback", "string", "", ignored, noDiscovery},
-	{"discovery-insecure-skip-tls-verify", "bool", "", ignored, noDiscovery},
-	{"discovery-insecure-transport", "bool", "", ignored, noDiscovery},
-	{"discovery-keepalive-time", "duration", "", ignored, noDiscovery},
-	{"discovery-keepalive-timeout", "duration", "", ignored, noDiscovery},
-	{"discovery-key", "path", "", ignored, noDiscovery},
-	{"discovery-password", "string", "", ignored, noDiscovery},
-	{"discovery-proxy", "string", "", ignored, noDiscovery},
-	{"discovery-request-timeout", "duration", "", ignored, noDiscovery},
-	{"discovery-srv-name", "string", "", ignored, noDiscovery},
-	{"discovery-user", "string", "", ignored, noDiscovery},
+	{"downgrade-check-time", "duration", "", ignored, noDowngrade},
+	{"next-cluster-version-compatible", "bool", "", ignored, noDowngrade},
 	{"proxy-dial-timeout", "number", "", ignored, noProxy},
 	{"proxy-failure-wait", "number", "", ignored, noProxy},
 	{"proxy-read-timeout", "number", "", ignored, noProxy},
 	{"proxy-refresh-interval", "number", "", ignored, noProxy},
 	{"proxy-write-timeout", "number", "", ignored, noProxy},
-	{"enable-v2", "bool", "", ignored, noV2},
 	{"v2-deprecation", "string", "", ignored, noV2},
 	{"cluster-active-size", "number", "", ignored, obsolete},
 	{"cluster-remove-delay", "number", "", ignored, obsolete},
@@ -204,15 +242,36 @@ var etcdTable = []etcdSetting{
 	{"snapshot", "bool", "", ignored, obsolete},
 	{"v", "bool", "", ignored, obsolete},
 	{"vv", "bool", "", ignored, obsolete},
-	{"feature-gates", "list", "", ignored, "Pontoon has no feature gates"},
-	{experimentalPrefix + "*", "", "", ignored, "applies to every name with this prefix"},
+	{"experimental-backend-bbolt-freelist-type", "string", "", ignored, noBackend},
+	{"experimental-bootstrap-defrag-threshold-megabytes", "number", "", ignored, noDefrag},
+	{"experimental-compaction-batch-limit", "number", "", ignored, noCompaction},
+	{"experimental-compaction-sleep-interval", "duration", "", ignored, noCompaction},
+	{"experimental-distributed-tracing-address", "string", "", ignored, noTracing},
+	{"experimental-distributed-tracing-instance-id", "string", "", ignored, noTracing},
+	{"experimental-distributed-tracing-sampling-rate", "number", "", ignored, noTracing},
+	{"experimental-distributed-tracing-service-name", "string", "", ignored, noTracing},
+	{"experimental-downgrade-check-time", "duration", "", ignored, noDowngrade},
+	{"experimental-enable-distributed-tracing", "bool", "", ignored, noTracing},
+	{"experimental-enable-v2v3", "string", "", ignored, "the v2 API is never served; its keys remain in the v3 API"},
+	{"experimental-max-learners", "number", "", ignored, anyLearners},
+	{"experimental-memory-mlock", "bool", "", ignored, noMlock},
+	{"experimental-snapshot-catchup-entries", "number", "", ignored, catchUpBySize},
+	{"experimental-stop-grpc-service-on-defrag", "bool", "", ignored, noDefrag},
+	{"experimental-txn-mode-write-with-shared-buffer", "bool", "", ignored, noBackend},
+	{"experimental-warning-apply-duration", "duration", "", ignored, noSlowLog},
+	{"experimental-warning-unary-request-duration", "duration", "", ignored, noSlowLog},
+	{"experimental-watch-progress-notify-interval", "duration", "", ignored, fixedProgress},
+	{gatePrefix + "AllAlpha", "", "", ignored, noGateGroups},
+	{gatePrefix + "AllBeta", "", "", ignored, noGateGroups},
+	{gatePrefix + "FastLeaseKeepAlive", "", "", ignored, "there is only one way to renew leases"},
+	{gatePrefix + "PriorityRequest", "", "", ignored, "requests have no configurable priorities"},
+	{gatePrefix + "SetMemberLocalAddr", "", "", ignored, "the operating system chooses the source address for peer connections"},
+	{gatePrefix + "StopGRPCServiceOnDefrag", "", "", ignored, noDefrag},
+	{gatePrefix + "TxnModeWriteWithSharedBuffer", "", "", ignored, noBackend},
 }
 
 // findEtcdSetting returns the row for a name, and reports whether there is one.
 func findEtcdSetting(name string) (etcdSetting, bool) {
-	if strings.HasPrefix(name, experimentalPrefix) {
-		name = experimentalPrefix + "*"
-	}
 	for _, setting := range etcdTable {
 		if setting.name == name {
 			return setting, true
@@ -221,15 +280,17 @@ func findEtcdSetting(name string) (etcdSetting, bool) {
 	return etcdSetting{}, false
 }
 
+// isEtcdSetting reports whether name is accepted as a flag.
 func isEtcdSetting(name string) bool {
 	_, found := findEtcdSetting(name)
-	return found
+	return found || strings.HasPrefix(name, experimentalPrefix)
 }
 
 // EtcdHelp returns the list of etcd's settings, grouped by what Pontoon does with them.
 func EtcdHelp() string {
 	groups := []string{
-		etcdHelpGroup(translated, "Translated settings:"),
+		etcdHelpGroup(honored, "Honored settings:"),
+		etcdHelpGroup(firstStart, "Settings for the first start only (they have no effect once the member has data):"),
 		etcdHelpGroup(refused, "Refused settings (the member does not start unless they are empty or off):"),
 		etcdHelpGroup(ignored, "Ignored settings (the member lists them in a warning):"),
 	}

@@ -48,6 +48,7 @@ type Config struct {
 	// For the client port:
 	NeedsClientCert bool     // rejects clients without a certificate, unless there is no CA
 	MinTLS          uint16   // zero selects TLS 1.2
+	MaxTLS          uint16   // zero means no limit
 	CipherSuites    []uint16 // nil selects the default
 }
 
@@ -358,6 +359,7 @@ func (p *certificates) buildTLS(c *Config) error {
 	p.leaf = pair.Leaf
 	p.clients = &tls.Config{
 		MinVersion:   max(c.MinTLS, tls.VersionTLS12),
+		MaxVersion:   c.MaxTLS,
 		CipherSuites: cipherSuites,
 		Certificates: []tls.Certificate{pair},
 		NextProtos:   []string{"h2", "http/1.1"},

@@ -542,6 +542,17 @@ func TestPortWithAndWithoutTLS(t *testing.T) {
 	}
 }
 
+func TestMaxTLS(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	write(t, file, string(secret.New()))
+	id := open(t, Config{SecretFile: file, MaxTLS: tls.VersionTLS12})
+	config, err := id.ClientPortTLS().GetConfigForClient(nil)
+	must(t, err)
+	if config.MaxVersion != tls.VersionTLS12 {
+		t.Errorf("clients may use TLS versions up to %x", config.MaxVersion)
+	}
+}
+
 // Unauthenticated clients that connect without sending anything, or that stop during the handshake, do not block members.
 func TestSilentConnections(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")

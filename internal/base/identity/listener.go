@@ -156,9 +156,6 @@ func (c *trackedConn) NetConn() net.Conn { return c.Conn }
 
 // CloseConns closes all connections. Clients that are still trusted can connect again.
 func (l *Listener) CloseConns() {
-	if l == nil { // the port is not open yet
-		return
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.mu.open { // order: irrelevant, because all are closed
@@ -210,7 +207,8 @@ func (l *Listener) logCertificateError(c net.Conn, err error) {
 	switch { // crypto/tls has no types for the other errors
 	case errors.Is(err, errNotMember):
 		l.log.Error("rejected a certificate that is trusted but does not belong to a member; "+
-			"members of another cluster may expect this member at its URL: "+membership.SecondClusterHint, fields...)
+			"if it belongs to a former member, stop that member; otherwise, members of another cluster may expect "+
+			"this member at its URL: "+membership.SecondClusterHint, fields...)
 	case isInvalid:
 		l.log.Error("rejected a certificate"+hint, fields...)
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
@@ -233,7 +231,7 @@ const OnlyTLS = "This port takes https only."
 
 const wrongScheme = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n" + OnlyTLS + "\n" +
 	"hint: curl --cacert ca.pem https://..., with the output of `pontoon ca` in ca.pem; " +
-	"a member needs the --secret-file of the others\n"
+	"a member needs the same TLS settings as the others\n"
 
 // serverConn performs the handshake and returns the connection for Accept.
 func (l *Listener) serverConn(raw *trackedConn) (net.Conn, error) {

@@ -38,6 +38,7 @@ func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err 
 			Log:             log,
 			NeedsClientCert: c.AsEtcd,
 			MinTLS:          c.MinTLS,
+			MaxTLS:          c.MaxTLS,
 			CipherSuites:    c.CipherSuites,
 		})
 		if err != nil {

@@ -1,5 +1,5 @@
-// Package logging writes the log of a member to standard error. It never blocks the caller, even if standard error is a
-// pipe whose reader is slow or restarting, a terminal that was paused with Ctrl-S, or a file on a full disk.
+// Package logging writes the log of a member, usually to standard error. It never blocks the caller, even if the output
+// is a pipe whose reader is slow or restarting, a terminal that was paused with Ctrl-S, or a file on a full disk.
 //
 //	log := logging.New(os.Stderr, "auto", zap.InfoLevel, 1)
 //	log.Info("hello") // returns at once
@@ -47,6 +47,10 @@ type Log struct {
 // SetMember changes the member ID in all later lines, including those of derived loggers. Only JSON lines contain it.
 func (l *Log) SetMember(id uint64) { l.member.Store(id) }
 
+// Reword passes every line through f, including those of derived loggers and of Last. Call it before the log is used.
+// The lines are already encoded, so f must not add characters that JSON escapes.
+func (l *Log) Reword(f func(line string) string) { l.lines.reword = f }
+
 // memberEncoder adds the current member ID to each line.
 type memberEncoder struct {
 	zapcore.Encoder
@@ -61,13 +65,15 @@ func (e memberEncoder) EncodeEntry(entry zapcore.Entry, fields []zap.Field) (*bu
 
 // New returns a log that writes to out. format is console (readable text), json, or auto, which selects console if out
 // is a terminal. New also ignores SIGPIPE: if the reader of a pipe exits, writes fail, but the process continues.
-func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
+func New(out io.Writer, format string, level zapcore.Level, member uint64) *Log {
 	signal.Ignore(syscall.SIGPIPE)
 
 	id := new(atomic.Uint64)
 	id.Store(member)
 	var encoder zapcore.Encoder
-	if format == "console" || (format == "auto" && Terminal(out)) {
+	file, isFile := out.(*os.File)
+	isTerminal := isFile && Terminal(file)
+	if format == "console" || (format == "auto" && isTerminal) {
 		cfg := zap.NewDevelopmentEncoderConfig()
 		cfg.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
 		encoder = zapcore.NewConsoleEncoder(cfg)
@@ -111,7 +117,7 @@ func MonitorDropped(ctx context.Context, log *zap.Logger, dropped func() int64) 
 	for wait.Sleep(ctx, 10*time.Second) == nil {
 		var err error
 		if dropped() > before {
-			err = errors.New("standard error is blocked")
+			err = errors.New("the log's output is blocked")
 		}
 		before = dropped()
 		outputTask.Report(log, err)
@@ -121,8 +127,9 @@ func MonitorDropped(ctx context.Context, log *zap.Logger, dropped func() int64) 
 // lines is a zapcore.WriteSyncer that never blocks on out.
 type lines struct {
 	out     io.Writer
-	midLine bool          // the last write ended in the middle of a line; owned by run
-	wakeC   chan struct{} // capacity 1: signals that run has work
+	reword  func(string) string // optional; see Log.Reword
+	midLine bool                // the last write ended in the middle of a line; owned by run
+	wakeC   chan struct{}       // capacity 1: signals that run has work
 	dropped atomic.Int64
 	syncs   atomic.Uint64 // counts the calls of Sync
 	synced  wait.Index    // the number of those calls whose lines have been written
@@ -139,6 +146,10 @@ func (l *lines) Write(line []byte) (int, error) {
 
 // add queues a line, or drops it if more than limit bytes would be waiting.
 func (l *lines) add(line []byte, limit int) {
+	if l.reword != nil {
+		line = []byte(l.reword(string(line)))
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.mu.waiting)+len(line) > limit {
@@ -157,7 +168,7 @@ func (l *lines) Sync() error {
 	case <-done:
 		return nil
 	case <-time.After(syncTimeout):
-		return errors.New("the log is blocked: nothing reads standard error")
+		return errors.New("the log is blocked: nothing reads its output")
 	}
 }
 
@@ -188,7 +199,7 @@ func droppedNotice(encoder zapcore.Encoder, dropped int64) []byte {
 	entry := zapcore.Entry{
 		Level:   zap.WarnLevel,
 		Time:    time.Now(),
-		Message: "log lines are missing: standard error was blocked for too long",
+		Message: "log lines are missing: the output was blocked for too long",
 	}
 	line, err := encoder.EncodeEntry(entry, []zap.Field{zap.Int64("dropped", dropped)})
 	if err != nil {

@@ -37,8 +37,8 @@ type Table struct {
 	Removed   []uint64 `json:"removed,omitempty"`
 	// ClusterLevel is the feature level, once all members have announced theirs. Use Level to read it.
 	ClusterLevel int `json:"level,omitempty"`
-	// Continues lists former clusters whose data this one continues, because they had lost their
-	// majority. Their other members are in Removed, and their processes exit when they learn this.
+	// Continues lists former clusters whose data this one continues: an etcd cluster, or clusters that had lost their
+	// majority. The members that were left behind are in Removed, and their processes exit when they learn this.
 	Continues []uint64 `json:"continues,omitempty"`
 }
 
@@ -134,10 +134,10 @@ func (t *Table) Index(id uint64) int {
 	return slices.IndexFunc(t.Members, func(m Member) bool { return m.ID == id })
 }
 
-// IDByURL returns the ID of the member with this peer URL, or 0.
+// IDByURL returns the ID of the member with this peer URL, or 0. The scheme is ignored.
 func (t *Table) IDByURL(url string) uint64 {
 	for _, m := range t.Members {
-		if slices.Contains(m.PeerURLs, url) {
+		if m.IsAt(url) {
 			return m.ID
 		}
 	}
@@ -326,7 +326,7 @@ func (t *Table) checkAdd(m Member) error {
 		return err
 	}
 	if old, ok := t.Get(m.ID); ok {
-		if slices.Equal(old.PeerURLs, m.PeerURLs) {
+		if slices.EqualFunc(old.PeerURLs, m.PeerURLs, SameAddress) {
 			return ErrNoChange
 		}
 		return fmt.Errorf("%w: member %d is at %s", errs.MemberExists, m.ID, old.PeerURLs[0])
@@ -427,7 +427,7 @@ func checkClientURL(u string) error {
 	if len(u) > maxURLBytes {
 		return fmt.Errorf("%w: the client URL has %d bytes; the limit is %d", errs.BadRequest, len(u), maxURLBytes)
 	}
-	if _, err := ParseClientURL(u); err != nil {
+	if _, err := ParseURL(u); err != nil {
 		return fmt.Errorf("%w: client URL: %v", errs.BadRequest, err)
 	}
 	return nil

@@ -66,7 +66,7 @@ func TestApply(t *testing.T) {
 		{"add raft's LocalApplyThread", change(OpAdd, at(1<<64-2, 5)), errs.BadRequest, nil},
 		{"add raft's LocalAppendThread", change(OpAdd, at(1<<64-1, 5)), errs.BadRequest, nil},
 		{"add without a URL", change(OpAdd, urls(5)), errs.BadRequest, nil},
-		{"add with https", change(OpAdd, urls(5, "https://10.0.0.1:1")), errs.BadRequest, nil},
+		{"add with another scheme", change(OpAdd, urls(5, "unix://10.0.0.1:1")), errs.BadRequest, nil},
 		{"add with a path", change(OpAdd, urls(5, "http://10.0.0.1:1/x")), errs.BadRequest, nil},
 		{"add with port 0", change(OpAdd, urls(5, "http://10.0.0.1:0")), errs.BadRequest, nil},
 		{"add with a URL that is not canonical", change(OpAdd, urls(5, "http://HOST:1")), errs.BadRequest, nil},

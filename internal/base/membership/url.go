@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -21,6 +22,8 @@ type ClusterEntry struct {
 var idPrefix = regexp.MustCompile(`^([1-9][0-9]*)=`)
 
 // ParsePeers parses "URL,URL" or "ID=URL,ID=URL". URLs and IDs must be unique.
+//
+// All returned URLs start with http://, so that lists that differ only in their schemes describe the same cluster.
 func ParsePeers(s string) ([]ClusterEntry, error) {
 	var entries []ClusterEntry
 	for i, text := range strings.Split(s, ",") {
@@ -63,19 +66,12 @@ func parseEntry(text string, position uint64) (ClusterEntry, error) {
 	if err != nil {
 		return ClusterEntry{}, fmt.Errorf("entry %d: %v", position, err)
 	}
-	return ClusterEntry{ID: id, URL: canonical}, nil
+	return ClusterEntry{ID: id, URL: WithScheme("http", canonical)}, nil
 }
 
-// ParseURL parses a peer URL, which has the form http://host:port or https://host:port, and returns
-// it in a canonical form. The result always starts with http://, because a member may enable or
-// disable TLS without changing its URL in the member table.
+// ParseURL parses a peer URL or a client URL, which has the form http://host:port or https://host:port, and returns it
+// in a canonical form.
 func ParseURL(s string) (string, error) {
-	canonical, err := ParseClientURL(s)
-	return strings.Replace(canonical, "https://", "http://", 1), err
-}
-
-// ParseClientURL is like ParseURL, but preserves the scheme, because clients need it.
-func ParseClientURL(s string) (string, error) {
 	scheme, _, ok := strings.Cut(strings.ToLower(s), "://")
 	isHTTP := scheme == "http" || scheme == "https"
 	if !ok || !isHTTP {
@@ -109,6 +105,23 @@ func ParseClientURL(s string) (string, error) {
 	}
 	u = &url.URL{Scheme: scheme, Host: net.JoinHostPort(host, strconv.FormatUint(portNumber, 10))}
 	return u.String(), nil
+}
+
+// Address returns a canonical URL without its scheme.
+func Address(url string) string {
+	return strings.TrimPrefix(strings.TrimPrefix(url, "http://"), "https://")
+}
+
+// WithScheme returns the canonical URL url with its scheme replaced.
+func WithScheme(scheme, url string) string { return scheme + "://" + Address(url) }
+
+// SameAddress reports whether two canonical URLs are equal except for their schemes. Such peer URLs identify the same
+// member, because a member may enable or disable TLS.
+func SameAddress(a, b string) bool { return Address(a) == Address(b) }
+
+// IsAt reports whether url is one of the member's peer URLs, with either scheme.
+func (m Member) IsAt(url string) bool {
+	return slices.ContainsFunc(m.PeerURLs, func(own string) bool { return SameAddress(own, url) })
 }
 
 // DescribePeers returns the IDs and URLs of peers for log messages and errors.

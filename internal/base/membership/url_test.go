@@ -1,8 +1,11 @@
 package membership
 
 import (
+	"errors"
 	"strings"
 	"testing"
+
+	"pontoon/internal/base/errs"
 )
 
 func TestURLs(t *testing.T) {
@@ -15,7 +18,7 @@ func TestURLs(t *testing.T) {
 		"http://[FE80::1%25eth0]:80":  "http://[fe80::1%25eth0]:80",
 		"http://[fe80::1%eth0]:80":    "http://[fe80::1%25eth0]:80",
 		"http://[::ffff:10.0.0.1]:80": "http://10.0.0.1:80",
-		"https://a:80":                "http://a:80",
+		"https://a:80":                "https://a:80",
 		"ftp://a:80":                  "",
 		"http://a:80?x":               "",
 		"http://u@a:80":               "",
@@ -40,5 +43,28 @@ func TestURLs(t *testing.T) {
 	err := checkPeerURLs([]string{"http://LocalHost:80"})
 	if err == nil || !strings.Contains(err.Error(), "http://localhost:80") {
 		t.Errorf("the error does not contain the canonical URL: %v", err)
+	}
+}
+
+// The table keeps the scheme of a peer URL, but only the address identifies a member.
+func TestSchemeDoesNotIdentifyMember(t *testing.T) {
+	peers, err := ParsePeers("https://a:1")
+	if err != nil || peers[0].URL != "http://a:1" {
+		t.Fatalf("%v, %v", peers, err)
+	}
+	change := TableChange{Version: ChangeVersion, Op: OpUpdate, Member: Member{ID: 1, PeerURLs: []string{"https://a:1"}}}
+	table, err := New("", peers, nil).Apply(change)
+	if err != nil || table.Members[0].PeerURLs[0] != "https://a:1" || table.IDByURL("http://a:1") != 1 {
+		t.Fatalf("%+v, %v", table, err)
+	}
+
+	change.Op = OpAdd
+	change.Member.PeerURLs = []string{"http://a:1"}
+	if _, err := table.Apply(change); !errors.Is(err, ErrNoChange) {
+		t.Errorf("adding the member again: %v", err)
+	}
+	change.Member.ID = 2
+	if _, err := table.Apply(change); !errors.Is(err, errs.MemberExists) {
+		t.Errorf("adding another member at the address: %v", err)
 	}
 }

@@ -68,7 +68,7 @@ func (o Options) Check() error {
 	if err := checkRange("the length of --prefix", len(o.Prefix), 1, 1024); err != nil {
 		return err
 	}
-	if err := checkRange("--value-size", o.ValueSize, 0, 16<<20); err != nil {
+	if err := checkRange("--value-size", o.ValueSize, 0, 32<<20); err != nil {
 		return err
 	}
 	return checkRange("--duration", o.Duration, 10*time.Millisecond, maxDuration)

@@ -48,7 +48,20 @@ func Read(path string, limits Limits) (*kv.State, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+	return readState(path, f, limits)
+}
 
+// ReadDatabase is like Read, for a database in etcd's data directory, which has no checksum.
+func ReadDatabase(path string, limits Limits) (*kv.State, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	return readState(path, f, limits)
+}
+
+// readState returns the data in f, which it closes, if a cluster can start with it.
+func readState(path string, f *os.File, limits Limits) (*kv.State, error) {
 	b, err := readDatabase(path, f, limits)
 	if err != nil {
 		return nil, err
@@ -216,8 +229,8 @@ func forEach(tx *bbolt.Tx, bucket []byte, f func(key, value []byte) error) error
 func checkLeases(s *kv.State) (err error) {
 	s.Ascend("", func(e kv.Entry) bool {
 		if _, exists := s.Lease(e.Lease); e.Lease != 0 && !exists {
-			err = fmt.Errorf("key %.100q has lease %x, which does not exist; delete the key or write it again, "+
-				"and create a new snapshot", e.Key, e.Lease)
+			err = fmt.Errorf("key %.100q has lease %x, which does not exist; first delete the key in etcd, or write it again",
+				e.Key, e.Lease)
 		}
 		return err == nil
 	})
@@ -231,7 +244,7 @@ func readLease(loader *kv.Loader, value []byte) error {
 	}
 	ttl := min(l.TTL, int64(kv.MaxTTL/time.Second))
 	if err := loader.AddLease(l.ID, time.Duration(ttl)*time.Second); err != nil {
-		return fmt.Errorf("lease %x: %w; revoke it and create a new snapshot", uint64(l.ID), err)
+		return fmt.Errorf("lease %x: %w; first revoke it in etcd", uint64(l.ID), err)
 	}
 	return nil
 }
@@ -247,7 +260,7 @@ func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 
 	deleted := len(key) > revisionSize
 	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
-		return fmt.Errorf("key %.100q is damaged; create a snapshot on another member", e.Key)
+		return fmt.Errorf("key %.100q is damaged; use the data of another etcd member", e.Key)
 	}
 	err := loader.Add(&kv.Event{
 		Revision: revision,
@@ -262,7 +275,7 @@ func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 		},
 	})
 	if err != nil {
-		return fmt.Errorf("key %.100q: %w; delete it, compact etcd's history, and create a new snapshot", e.Key, err)
+		return fmt.Errorf("key %.100q: %w; first delete it in etcd, and compact the history", e.Key, err)
 	}
 	return nil
 }

@@ -111,7 +111,7 @@ func readUsers(tx *bbolt.Tx, loader *kv.Loader, limits Limits) error {
 				err = loader.AddUser(t)
 			}
 			if err != nil {
-				return fmt.Errorf("user or role %.100q: %w; change or delete it, and create a new snapshot", name, err)
+				return fmt.Errorf("user or role %.100q: %w; first change or delete it in etcd", name, err)
 			}
 			return nil
 		})

@@ -9,7 +9,7 @@ import (
 // Limits of the formats. Those of the API are lower or equal.
 const (
 	MaxKeySize        = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
-	MaxValueSize      = 16 << 20             // bytes; flags set lower limits for clients
+	MaxValueSize      = 32 << 20             // bytes; flags set lower limits for clients
 	MaxTTL            = 366 * 24 * time.Hour // of a lease
 	MaxIdempotencyKey = 255                  // bytes of an idempotency key
 	MaxRevisions      = 16                   // in one Precondition
@@ -152,8 +152,11 @@ func MergeSpans(spans []Span) []Span {
 // Txn is a transaction. If all comparisons hold, it executes the operations in Then, otherwise
 // those in Else: all of them at one revision, or none.
 //
-// A branch must not put a key twice, or put and then delete it. It may delete a key and then put
-// it: this replaces the key, with one event, and restarts at version 1.
+// A branch must not put a key twice. If it both puts and deletes a key, the history has only the net effect:
+//
+//   - A delete and then a put replace the key, with one event, and restart it at version 1.
+//   - A put and then a delete produce only the delete event, or none if the key did not exist before. A revision can
+//     therefore have no events.
 //
 // Transactions can be nested. All comparisons, including those of nested transactions, see the
 // state before the outermost transaction.
@@ -238,7 +241,7 @@ func SingleKey(key string) Span { return Span{key, key + "\x00"} }
 // spans of all comparisons.
 const (
 	MaxTxnItems          = 10_000
-	MaxTxnReadBytes      = 4 << 20   // keys and values
+	MaxTxnReadBytes      = 4 << 20   // keys and values; a single entry may be larger
 	MaxStoredResultBytes = 256 << 10 // replaces MaxTxnReadBytes if the result must be stored (IdempotencyKey)
 
 	// AllTxnItems is a TxnOp.Limit for gets that must return all entries: if there are more than

@@ -426,12 +426,17 @@ func (m *model) txn(c *Command) Result {
 			return Result{Revision: m.revision, Refused: RefusedNoLease}
 		}
 	}
+	remaining := maps.Clone(m.entries)
 	for _, o := range ops {
-		if _, ok := m.entries[o.Key]; !ok && (o.KeepValue || o.KeepLease) {
+		if _, ok := remaining[o.Key]; !ok && (o.KeepValue || o.KeepLease) {
 			return Result{Revision: m.revision, Refused: RefusedCondition}
+		}
+		if o.Op == OpDeleteRange {
+			maps.DeleteFunc(remaining, func(key string, _ Entry) bool { return o.Span.Contains(key) })
 		}
 	}
 	before := maps.Clone(m.entries)
+	next := m.revision + 1
 	end := 0 // of the current operation of t, with its nested operations
 	for i := range ops {
 		if i == end {
@@ -450,6 +455,9 @@ func (m *model) txn(c *Command) Result {
 		}
 	}
 	m.commit(before)
+	if out.Put > 0 && !t.SeparateRevisions { // even if the transaction has deleted all that it has put
+		m.revision = next
+	}
 	return Result{Revision: m.revision, Txn: out}
 }
 

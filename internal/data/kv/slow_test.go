@@ -127,7 +127,7 @@ func TestTxnTooLarge(t *testing.T) {
 					size += len(e.Key) + len(e.Value)
 				}
 			}
-			if items > MaxTxnItems || size > MaxTxnReadBytes {
+			if items > MaxTxnItems || items > 1 && size > MaxTxnReadBytes {
 				t.Errorf("%d items with %d bytes", items, size)
 			}
 		})

@@ -326,8 +326,7 @@ func (s *State) updateSums(prev, next record) {
 func (e *Entry) size() int64 { return int64(len(e.Key)) + int64(len(e.Value)) }
 
 // finishRevision creates a revision from changes, if there are any, with at most one event per key, in
-// ascending order of keys. If a transaction deletes a key and then puts it, the two changes become
-// one event.
+// ascending order of keys. If a transaction changes a key several times, only the net effect remains; see Txn.
 func (s *State) finishRevision(author string) {
 	if len(s.changes) == 0 {
 		return
@@ -341,7 +340,7 @@ func (s *State) finishRevision(author string) {
 	for rest := s.changes; len(rest) > 0; {
 		var e event
 		e, rest = mergeFirstKey(rest)
-		// Both records are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
+		// Both records are absent if the key was created and deleted in one revision.
 		if e.prev != noRecord || e.next != noRecord {
 			e.author = author
 			s.history.add(e)

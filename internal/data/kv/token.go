@@ -13,13 +13,16 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// Token limits. A single command restores all tokens and their leases, and that command must fit in MaxValueSize.
+// Token limits. A single command restores all tokens and their leases, and that command must fit in
+// MaxSavedTokenBytes.
 const (
 	MaxTokens     = 10_000
 	MaxName       = 255       // bytes in the name of a token, user or role
 	MaxGrants     = 64        // in one token
 	MaxTokenSize  = 512 << 10 // Token.Size of one token, user or role
 	MaxTokenBytes = 12 << 20  // sum of Token.Size
+
+	MaxSavedTokenBytes = 16 << 20 // in a backup; no store has that much token data
 )
 
 // Token is an access token. The state has a hash of its secret, not the secret.

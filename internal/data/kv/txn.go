@@ -20,18 +20,11 @@ func (s *State) txn(c *Command, index uint64) Result {
 	if slices.ContainsFunc(ops, missesLease) {
 		return s.refuse(RefusedNoLease)
 	}
-	missesKey := func(o TxnOp) bool {
-		needsKey := o.KeepValue || o.KeepLease
-		return needsKey && s.items.count(SingleKey(o.Key)) == 0
-	}
-	if slices.ContainsFunc(ops, missesKey) {
+	if s.keepsMissingKey(ops) {
 		return s.refuse(RefusedCondition)
 	}
 
-	run := txnRun{s: s, c: c, index: index, out: &TxnResult{Succeeded: succeeded}, limit: MaxTxnReadBytes}
-	if c.IdempotencyKey != nil {
-		run.limit = MaxStoredResultBytes
-	}
+	run := txnRun{s: s, c: c, index: index, out: &TxnResult{Succeeded: succeeded}}
 
 	// If the gets return too much, the writes before them must be undone.
 	undo := func() {}
@@ -45,7 +38,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 			s.finishRevision(c.author()) // the previous operation
 		}
 		r := run.op(&ops[i])
-		if run.items > MaxTxnItems || run.size > run.limit {
+		if run.returnsTooMuch() {
 			undo()
 			return s.refuse(RefusedTooLarge)
 		}
@@ -55,6 +48,22 @@ func (s *State) txn(c *Command, index uint64) Result {
 	}
 	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Txn: run.out}
+}
+
+// keepsMissingKey reports whether a put keeps the value or the lease of a key that does not exist, or that an earlier
+// operation deletes.
+func (s *State) keepsMissingKey(ops []TxnOp) bool {
+	for i := range ops {
+		put := &ops[i]
+		if !put.KeepValue && !put.KeepLease {
+			continue
+		}
+		deletesKey := func(o TxnOp) bool { return o.Op == OpDeleteRange && o.Span.Contains(put.Key) }
+		if s.items.count(SingleKey(put.Key)) == 0 || slices.ContainsFunc(ops[:i], deletesKey) {
+			return true
+		}
+	}
+	return false
 }
 
 // txnGrows reports whether any branch of the transaction puts a key.
@@ -190,8 +199,8 @@ type txnRun struct {
 	index uint64
 	out   *TxnResult
 
-	items       int   // number of entries returned by gets so far
-	size, limit int64 // their size in bytes, and its maximum
+	items int   // number of entries returned by gets so far
+	size  int64 // their size in bytes
 }
 
 func (r *txnRun) op(o *TxnOp) OpResult {
@@ -252,7 +261,20 @@ func (r *txnRun) get(o *TxnOp) OpResult {
 		r.items++
 		r.size += e.size()
 		out.Items = append(out.Items, e)
-		return r.items <= MaxTxnItems && r.size <= r.limit
+		return !r.returnsTooMuch()
 	})
 	return out
+}
+
+// returnsTooMuch reports whether the gets so far exceed the limits for a result. A single entry may have any size
+// unless the result is stored, because a failed compare-and-set must be able to return every value that could be
+// written.
+func (r *txnRun) returnsTooMuch() bool {
+	switch {
+	case r.items > MaxTxnItems:
+		return true
+	case r.c.IdempotencyKey != nil:
+		return r.size > MaxStoredResultBytes
+	}
+	return r.items > 1 && r.size > MaxTxnReadBytes
 }

@@ -8,7 +8,8 @@ import (
 // A small transaction can need a lot of memory to execute: for the entries that it returns, and for copies of the
 // values that it keeps (TxnOp.KeepValue). Servers estimate this memory, and reserve it before they propose the command.
 
-// MaxKeptBytes limits the total size of the values that one transaction keeps. The proposer checks it.
+// MaxKeptBytes limits the total size of the values that one transaction keeps, if there are several. The proposer
+// checks it.
 const MaxKeptBytes = 4 << 20
 
 // Memory in bytes for an operation and for a returned entry, including their share of the response.

@@ -314,8 +314,8 @@ func (o *TxnOp) validate() error {
 	return fmt.Errorf("unknown op %d", o.Op)
 }
 
-// checkPuts refuses a branch that would need two events for one key at one revision: putting a key twice, or putting
-// and then deleting it. It uses a set, so that large transactions do not take quadratic time.
+// checkPuts refuses a branch that puts a key twice, because a key has at most one version per revision. It uses a set,
+// so that large transactions do not take quadratic time.
 //
 // put has the keys that earlier operations may have put. checkPuts adds the keys that the branch may put to this set,
 // and returns them.
@@ -329,16 +329,6 @@ func checkPuts(ops []TxnOp, put *btree.Set[string]) (added []string, err error) 
 			}
 			put.Insert(o.Key)
 			added = append(added, o.Key)
-		case OpDeleteRange:
-			put.Ascend(o.Span.Start, func(key string) bool {
-				if o.Span.Contains(key) {
-					err = fmt.Errorf("operation %d: key %q is put and then deleted", i, key)
-				}
-				return false
-			})
-			if err != nil {
-				return nil, err
-			}
 		case OpTxn: // only one of its branches will be executed
 			then, err := checkPuts(o.Txn.Then, put.Copy())
 			if err != nil {

@@ -17,8 +17,8 @@ import (
 //   - Data and history together use at most 1.25 times the limit for the data. The state enforces this itself.
 //   - Changes that are older than recentAge use at most Retention.Allowance, plus the largest size that the data had
 //     during the period that the history covers. So a small store stays small, and yet a delete of all keys fits.
-//   - With the recent changes, the allowance is an eighth of the member's memory, if that is more. Otherwise, a client
-//     that overwrites a single key could fill the memory that requests need.
+//   - When recent changes are included, the allowance rises to an eighth of the member's memory, if that is larger.
+//     Otherwise, a client that overwrites a single key could fill the memory that requests need.
 //   - No change is older than MaxHistoryAge.
 
 // MaxHistoryAge is the maximum age of a change in the history.

@@ -258,7 +258,7 @@ func (h *Hub) publishHistory(changes kv.History, next int64) {
 			h.Publish(c.Revision(), slices.AppendSeq(make([]kv.Event, 0, c.Len()), c.Events()))
 		}
 	}
-	if last := changes.Revision(); last > h.Published() { // a restore skips revisions
+	if last := changes.Revision(); last > h.Published() { // some revisions have no events
 		h.Publish(last, nil)
 	}
 }

@@ -78,8 +78,9 @@ type Schedule struct {
 		secrets []secret.Secret
 	}
 	damaged map[string]bool
-	// superseded has the names of files that sort after the latest backup, although they existed before it. They cannot
-	// make another backup due. Otherwise, one planted file with the highest number would cause a backup every minute.
+	// superseded contains the names of files that sort after the latest backup, although they existed before it. They
+	// cannot make another backup due. Otherwise, one planted file with the highest number would cause a backup every
+	// minute.
 	superseded []string
 }
 

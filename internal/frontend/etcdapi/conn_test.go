@@ -109,8 +109,8 @@ func TestWindows(t *testing.T) {
 	c.Send(conns.HTTP2Preface)
 	got := make([]byte, 9+4*6+9+4) // four settings, and the window of the connection
 	_, err := io.ReadFull(c, got)
-	stream, conn := binary.BigEndian.AppendUint32([]byte{0, 4}, maxMessage), binary.BigEndian.Uint32(got[len(got)-4:])
-	if err != nil || !bytes.Contains(got, stream) || conn < 3*maxMessage {
+	stream, conn := binary.BigEndian.AppendUint32([]byte{0, 4}, streamWindow), binary.BigEndian.Uint32(got[len(got)-4:])
+	if err != nil || !bytes.Contains(got, stream) || conn < 3*streamWindow {
 		t.Errorf("% x, %v", got, err)
 	}
 }

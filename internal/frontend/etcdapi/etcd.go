@@ -27,6 +27,7 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -69,20 +70,30 @@ type Node interface {
 
 // Limits on what one client can request.
 const (
-	maxRequest      = frontend.MaxEtcdRequest
-	maxMessage      = 2 << 20   // bytes; a larger message is rejected before it is read
+	messageMargin   = 512 << 10 // bytes by which a message may exceed the limit for requests; see maxMessage
+	streamWindow    = 2 << 20   // bytes in transit for a call, so that a message of the default size needs one round trip
 	maxStreams      = 10_000    // concurrent calls per connection
 	connWindow      = 8 << 20   // bytes in transit on a connection; they take no memory before rpcConn reserves it
 	readBuffer      = 4 << 10   // bytes per connection; larger messages do not need a buffer
 	workers         = 128       // goroutines that are reused for calls, because their stacks have already grown
 	maxUnidentified = 64        // calls of clients that this member cannot identify
-	maxTxnOps       = 128       // comparisons, and operations in each branch
-	maxTxnTotal     = 4_096     // the same for a transaction with all nested ones
+	defaultTxnOps   = 128       // comparisons, and operations in each branch
+	defaultTxnTotal = 4_096     // the same for a transaction with all nested ones
 	maxTxnPast      = 16        // reads at older revisions in a transaction
 	smallRange      = 1_000     // keys that are read while writers wait; larger ranges are read from a copy
 	sortBatch       = 500       // a sorted range is trimmed only once it holds over twice this many entries
 	maxResponse     = 256 << 20 // bytes of keys and values; less if the member has little memory
 )
+
+// maxMessage returns the size in bytes above which a message is rejected before it is read.
+func (s *Server) maxMessage() int { return s.limits.MaxEtcdRequest() + messageMargin }
+
+// maxTxnOps returns the limit for the comparisons of a transaction, and for the operations in each branch.
+func (s *Server) maxTxnOps() int { return cmp.Or(s.limits.Etcd.TxnOps, defaultTxnOps) }
+
+// maxTxnTotal returns the limit for all comparisons and operations of a transaction, including nested ones. It leaves
+// room for maxTxnOps comparisons and two full branches.
+func (s *Server) maxTxnTotal() int { return max(defaultTxnTotal, 3*s.maxTxnOps()) }
 
 // Server serves etcd's calls.
 type Server struct {
@@ -106,7 +117,7 @@ type Server struct {
 	snapshot      sync.Mutex // held while a snapshot is created and sent
 	access        *access.Access
 	origins       http.CrossOriginProtection
-	limits        frontend.Limits // only MaxInFlight, MaxConns, the timeouts, MaxHeap and Memory apply here
+	limits        frontend.Limits // only MaxInFlight, MaxConns, the timeouts, MaxHeap, Memory and Etcd apply here
 	id            uint64          // of this member
 	log           *zap.Logger
 	json          map[string]jsonCall
@@ -158,11 +169,11 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		grpc.InTapHandle(s.tap),
 		grpc.ForceServerCodecV2(limitedCodec),
 		experimental.BufferPool(bufferPool),
-		grpc.MaxRecvMsgSize(maxMessage),
+		grpc.MaxRecvMsgSize(s.maxMessage()),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		grpc.MaxConcurrentStreams(maxStreams),
+		grpc.MaxConcurrentStreams(uint32(min(cmp.Or(l.Etcd.Streams, maxStreams), maxStreams))),
 		grpc.MaxHeaderListSize(16<<10),
-		grpc.StaticStreamWindowSize(maxMessage), // a message needs one round trip
+		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.NumStreamWorkers(workers),
 		grpc.ReadBufferSize(0), // rpcConn has the buffer; see rpcConn.Read

@@ -144,7 +144,7 @@ func TestErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	put := func(key string, o ...clientv3.OpOption) clientv3.Op { return clientv3.OpPut(key, "", o...) }
-	many := make([]clientv3.Op, maxTxnOps+1)
+	many := make([]clientv3.Op, defaultTxnOps+1)
 	for i := range many {
 		many[i] = put(fmt.Sprint(i))
 	}
@@ -153,7 +153,7 @@ func TestErrors(t *testing.T) {
 		deep = clientv3.OpTxn(nil, []clientv3.Op{deep}, nil)
 	}
 	inside := clientv3.OpTxn(nil, nil, []clientv3.Op{put("b")})
-	deleteAll := clientv3.OpDelete("a", clientv3.WithFromKey())
+	deleteAll := clientv3.OpDelete("a", clientv3.WithRange("z"))
 	old := clientv3.OpGet("a", clientv3.WithRev(3))
 	for name, tt := range map[string]struct {
 		op   clientv3.Op
@@ -273,7 +273,8 @@ func TestTxn(t *testing.T) {
 	if err != nil || got.Kvs[0].Lease != int64(lease.ID) || got.Kvs[0].Version != 2 {
 		t.Errorf("%v, %v", got, err)
 	}
-	if got, err := c.Get(ctx, "a", clientv3.WithKeysOnly()); err != nil || got.Kvs[0].Lease != 0 || got.Kvs[0].Version != 2 {
+	got, err = c.Get(ctx, "a", clientv3.WithKeysOnly())
+	if err != nil || got.Kvs[0].Lease != int64(lease.ID) || got.Kvs[0].Version != 2 {
 		t.Errorf("only the key: %v, %v", got, err)
 	}
 	gone, err := c.Delete(ctx, "", clientv3.WithPrefix(), clientv3.WithPrevKV())

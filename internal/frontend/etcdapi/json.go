@@ -150,7 +150,7 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 		principal := sender.Principal()
 		callOf(j.ctx).principal = principal
 		in.from.principal = principal
-		limit = maxMessage * 4 / 3 // base64 adds a third
+		limit = int64(j.s.maxMessage()) * 4 / 3 // base64 adds a third
 		if principal != "" {
 			if !j.s.active.Acquire(principal, j.s.limits.MaxConns) {
 				return rpctypes.ErrGRPCRequestTooManyRequests
@@ -262,7 +262,7 @@ func (j *jsonStream) RecvMsg(v any) error {
 	}
 
 	parts := jsonParts(text)
-	if parts > maxParts {
+	if parts > r.maxParts() {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 	if err == nil && r.reserve(parts, 0) { // jsonBody has reserved memory for the fields

@@ -124,9 +124,7 @@ func selectEntries(
 			continue
 		}
 		if r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE {
-			// etcd does not read the entry in this case.
-			e.Value = nil
-			e.Lease = 0
+			e.Value = nil // The lease stays: Vitess recognizes locks by it, although etcd 3.7.3 omits it.
 		}
 		resp.Kvs = append(resp.Kvs, etcdsnap.KeyValue(&e))
 		size += int64(len(e.Key))
@@ -332,7 +330,7 @@ func (s *Server) propose(ctx context.Context, r proto.Message, command kv.Comman
 	if err != nil {
 		return kv.Result{}, err
 	}
-	if proto.Size(r) > maxRequest {
+	if proto.Size(r) > s.limits.MaxEtcdRequest() {
 		return kv.Result{}, rpctypes.ErrGRPCRequestTooLarge
 	}
 	if err := command.Validate(); err != nil {

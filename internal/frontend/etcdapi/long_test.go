@@ -15,7 +15,7 @@ import (
 func TestMirrorLargeRevisions(t *testing.T) {
 	withBothTargets(t, func(m *mirrorTest) {
 		var keys []kv.TxnOp
-		for i := range 3 * (maxTxnTotal + 1) {
+		for i := range 3 * (defaultTxnTotal + 1) {
 			keys = append(keys, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprintf("%05d", i), Lease: int64(1 + i%3/2)})
 		}
 		deleteRange := func(from, to string) kv.TxnOp {

@@ -21,12 +21,10 @@ import (
 // and more than a hundred in memory. So a message is decoded only if its client is identified, it does not have too
 // many parts, and there is enough memory for them.
 
-// maxParts limits the nested messages and list elements of a message. The largest valid transaction has fewer.
-const maxParts = 4 * maxTxnTotal
-
 const (
-	partBytes = 256                   // memory for a decoded part, and for its share of the command
-	freeParts = callBytes / partBytes // parts that fit into the reservation of a call
+	partsPerOp = 4                     // more than an operation of a transaction has
+	partBytes  = 256                   // memory for a decoded part, and for its share of the command
+	freeParts  = callBytes / partBytes // parts that fit into the reservation of a call
 )
 
 // needNoToken are the methods that clients may call before they have a token. Their messages have no lists.
@@ -73,6 +71,15 @@ func messageOf(v any) (proto.Message, *request) {
 		return r.message, r
 	}
 	return v.(proto.Message), nil
+}
+
+// maxParts returns the limit for the nested messages and list elements of the message. The largest valid transaction
+// has fewer.
+func (r *request) maxParts() int {
+	if r == nil {
+		return partsPerOp * defaultTxnTotal
+	}
+	return partsPerOp * r.s.maxTxnTotal()
 }
 
 // reserve waits until there is memory for the message's parts and for size bytes of its fields, both decoded and as a
@@ -177,7 +184,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if data.Len() >= 2*freeParts { // each part has at least two bytes
 		whole := data.MaterializeToBuffer(bufferPool)
 		defer whole.Free()
-		left := maxParts
+		left := r.maxParts()
 		if !countParts(whole.ReadOnlyData(), m.ProtoReflect().Descriptor(), &left) {
 			if r == nil {
 				return errs.TooLarge
@@ -185,7 +192,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 			r.err = errs.TooLarge
 			return nil
 		}
-		if !r.reserve(maxParts-left, data.Len()) {
+		if !r.reserve(r.maxParts()-left, data.Len()) {
 			return nil
 		}
 		data = mem.BufferSlice{whole}

@@ -37,6 +37,8 @@ func TestMessagesOfUnidentifiedClientsAreNotDecoded(t *testing.T) {
 	}
 }
 
+const defaultParts = partsPerOp * defaultTxnTotal
+
 func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
 	txn := func(compares int) *pb.TxnRequest {
 		r := &pb.TxnRequest{}
@@ -46,18 +48,18 @@ func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
 		return r
 	}
 	urls := func(n int) *pb.MemberAddRequest { return &pb.MemberAddRequest{PeerURLs: make([]string, n)} }
-	nested := txn(maxParts / 2)
-	nested.Success = []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn(maxParts / 2)}}}
+	nested := txn(defaultParts / 2)
+	nested.Success = []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn(defaultParts / 2)}}}
 	for _, c := range []struct {
 		name    string
 		message proto.Message
 		want    error
 	}{
-		{"most comparisons", txn(maxParts), nil},
-		{"comparisons", txn(maxParts + 1), errs.TooLarge},
+		{"most comparisons", txn(defaultParts), nil},
+		{"comparisons", txn(defaultParts + 1), errs.TooLarge},
 		{"nested comparisons", nested, errs.TooLarge},
-		{"most strings", urls(maxParts), nil},
-		{"strings", urls(maxParts + 1), errs.TooLarge},
+		{"most strings", urls(defaultParts), nil},
+		{"strings", urls(defaultParts + 1), errs.TooLarge},
 	} {
 		data, err := limitedCodec.Marshal(c.message)
 		if err != nil || cap(data[0].ReadOnlyData()) != data.Len() {
@@ -69,7 +71,7 @@ func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
 		}
 	}
 	n := serve(t)
-	many := `{"compare":[` + strings.Repeat("{},", 2*maxParts) + "{}]}"
+	many := `{"compare":[` + strings.Repeat("{},", 2*defaultParts) + "{}]}"
 	if _, got := n.post(t, "/v3/kv/txn", many); !strings.Contains(got, "requestistoolarge") {
 		t.Errorf("by JSON: %.200s", got)
 	}

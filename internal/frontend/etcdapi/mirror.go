@@ -55,13 +55,13 @@ func (s *Server) execute(ctx context.Context, c *frontend.Request, command *kv.C
 }
 
 // applyRevisions is like Txn, but each operation in r.Success gets its own revision. The response omits their
-// results. The request may exceed maxRequest, so that the largest put still fits.
+// results. The request may exceed the size limit, so that the largest put still fits.
 func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	c, err := s.caller(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkTxn(r, maxTxnTotal, 0, new(int)); err != nil {
+	if err := checkTxn(r, defaultTxnTotal, 0, new(s.maxTxnTotal())); err != nil {
 		return nil, err
 	}
 	if len(r.Failure) > 0 || slices.ContainsFunc(r.Success, isComplex) {

@@ -346,7 +346,7 @@ func TestApplyRevisionsRejects(t *testing.T) {
 func TestApplyRevisionsReleasesMemory(t *testing.T) {
 	n := serve(t)
 	conn := n.dial(t, clientv3.Config{}).ActiveConnection()
-	r := parse[pb.TxnRequest](t, strings.Repeat(`success {request_put {key: "a"}} `, maxTxnTotal/2))
+	r := parse[pb.TxnRequest](t, strings.Repeat(`success {request_put {key: "a"}} `, defaultTxnTotal/2))
 	err := conn.Invoke(t.Context(), "/pontoon.Mirror/Apply", r, &pb.TxnResponse{})
 	if used := n.server.limits.Memory.Results.Used(); err != nil || used != 0 {
 		t.Errorf("%v; %d bytes are still reserved", err, used)

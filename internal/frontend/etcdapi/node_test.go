@@ -142,6 +142,8 @@ func (n *testNode) Checks(context.Context) []frontend.Check {
 
 func (n *testNode) Live(context.Context) []frontend.Check { return nil }
 
+const maxRequest = frontend.DefaultEtcdRequest
+
 // serve starts a node that serves etcd's API.
 func serve(t testing.TB) *testNode {
 	t.Helper()

@@ -20,8 +20,8 @@ import (
 
 // Txn evaluates the comparisons and runs one of the branches.
 func (s *Server) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	total := 0
-	if err := checkTxn(r, maxTxnOps, 0, &total); err != nil {
+	totalLeft := s.maxTxnTotal()
+	if err := checkTxn(r, s.maxTxnOps(), 0, &totalLeft); err != nil {
 		return nil, err
 	}
 	for _, branch := range [][]*pb.RequestOp{r.Success, r.Failure} {
@@ -32,12 +32,12 @@ func (s *Server) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, er
 	return s.runTxn(ctx, r, r)
 }
 
-// checkTxn applies etcd's rule: a nested transaction may have as many operations as the surrounding one has left. total
-// counts the operations of all of them.
-func checkTxn(r *pb.TxnRequest, most, depth int, total *int) error {
+// checkTxn applies etcd's rule: a nested transaction may have as many operations as the surrounding one has left. The
+// operations of all of them are subtracted from totalLeft.
+func checkTxn(r *pb.TxnRequest, most, depth int, totalLeft *int) error {
 	n := max(len(r.Compare), len(r.Success), len(r.Failure))
-	*total += len(r.Compare) + len(r.Success) + len(r.Failure)
-	if n > most || depth > kv.MaxTxnDepth || *total > maxTxnTotal {
+	*totalLeft -= len(r.Compare) + len(r.Success) + len(r.Failure)
+	if n > most || depth > kv.MaxTxnDepth || *totalLeft < 0 {
 		return rpctypes.ErrGRPCTooManyOps
 	}
 	if slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return len(c.Key) == 0 }) {
@@ -55,7 +55,7 @@ func checkTxn(r *pb.TxnRequest, most, depth int, total *int) error {
 				err = rpctypes.ErrGRPCEmptyKey
 			}
 		case *pb.RequestOp_RequestTxn:
-			err = checkTxn(o.RequestTxn, most-n, depth+1, total)
+			err = checkTxn(o.RequestTxn, most-n, depth+1, totalLeft)
 		default:
 			err = rpctypes.ErrGRPCKeyNotFound // etcd's error for an empty operation
 		}
@@ -66,21 +66,28 @@ func checkTxn(r *pb.TxnRequest, most, depth int, total *int) error {
 	return nil
 }
 
-// keySet has the keys that some operations write and delete. No key may be written twice, or both written and deleted.
+// keySet contains the keys that a group of operations writes and deletes.
 type keySet struct {
 	puts    map[string]bool
 	deletes []kv.Span
 }
 
+// touchedBy returns the keys of a branch, or an error if etcd would report a duplicate key. etcd rejects a put of a key
+// that is also put or deleted by another operation, but misses two cases, and clients rely on that:
+//
+//   - The put is in a nested transaction, and the delete is in a later one; see inCheckOrder.
+//   - The range of the delete has no end.
 func touchedBy(ops []*pb.RequestOp) (all keySet, err error) {
 	all.puts = map[string]bool{}
-	for _, op := range ops {
+	for _, op := range inCheckOrder(ops) {
 		var t keySet
 		switch o := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
 			t.puts = map[string]bool{string(o.RequestPut.Key): true}
 		case *pb.RequestOp_RequestDeleteRange:
-			t.deletes = []kv.Span{spanOf(o.RequestDeleteRange.Key, o.RequestDeleteRange.RangeEnd)}
+			if span := spanOf(o.RequestDeleteRange.Key, o.RequestDeleteRange.RangeEnd); span.End != "" {
+				t.deletes = []kv.Span{span}
+			}
 		case *pb.RequestOp_RequestTxn: // only one of its branches will run
 			if t, err = touchedBy(o.RequestTxn.Success); err != nil {
 				return t, err
@@ -91,12 +98,29 @@ func touchedBy(ops []*pb.RequestOp) (all keySet, err error) {
 			}
 			t.add(other)
 		}
-		if all.overlaps(t) || t.overlaps(all) {
+		if all.overlaps(t) {
 			return all, rpctypes.ErrGRPCDuplicateKey
 		}
 		all.add(t)
 	}
 	return all, nil
+}
+
+// inCheckOrder returns the deletes of a branch, then its nested transactions, and then its puts. etcd compares the puts
+// of each operation only with the operations that precede it in this order.
+func inCheckOrder(ops []*pb.RequestOp) []*pb.RequestOp {
+	var deletes, nested, puts []*pb.RequestOp
+	for _, op := range ops {
+		switch op.Request.(type) {
+		case *pb.RequestOp_RequestDeleteRange:
+			deletes = append(deletes, op)
+		case *pb.RequestOp_RequestTxn:
+			nested = append(nested, op)
+		case *pb.RequestOp_RequestPut:
+			puts = append(puts, op)
+		}
+	}
+	return slices.Concat(deletes, nested, puts)
 }
 
 func (t *keySet) add(other keySet) {

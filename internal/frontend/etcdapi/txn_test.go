@@ -39,7 +39,7 @@ func TestTxnChecks(t *testing.T) {
 		largePast = `success {request_range {key: "large" revision: 4}}`
 	)
 	times := strings.Repeat
-	full := times(nested(times(compare, 63)), maxTxnTotal/64)
+	full := times(nested(times(compare, 63)), defaultTxnTotal/64)
 	deepest := compare
 	for range kv.MaxTxnDepth {
 		deepest = nested(deepest)
@@ -77,6 +77,92 @@ func TestTxnChecks(t *testing.T) {
 			t.Errorf("%.100s (%d bytes): %v, want %v", tt.request, len(tt.request), err, tt.want)
 		}
 	}
+}
+
+// A put and a delete of one key are accepted wherever etcd accepts them.
+func TestPutAndDeleteOfOneKey(t *testing.T) {
+	const (
+		put      = `success {request_put {key: "k" value: "new"}}`
+		keep     = `success {request_put {key: "k" ignore_value: true}}`
+		del      = `success {request_delete_range {key: "k"}}`
+		delRange = `success {request_delete_range {key: "a" range_end: "z"}}`
+		delFrom  = `success {request_delete_range {key: "a" range_end: "\0"}}`
+
+		unchanged = "old, version 1, revision +0"
+		deleted   = "deleted, revision +1"
+	)
+	otherwise := func(op string) string { return strings.Replace(op, "success", "failure", 1) }
+	duplicate := rpctypes.ErrGRPCDuplicateKey
+	n := serve(t)
+	for _, tt := range []struct {
+		request string
+		err     error
+		want    string
+	}{
+		{nested(put) + nested(del), nil, deleted},
+		{nested(keep) + nested(delRange), nil, deleted},
+		{nested(nested(put)) + nested(nested(del)), nil, deleted},
+		{nested(otherwise(put)) + nested(del), nil, deleted},
+		{nested(put) + nested(otherwise(del)), nil, "new, version 2, revision +1"},
+		{nested(del + otherwise(put)), nil, deleted},
+		{put + delFrom, nil, deleted},
+		{delFrom + put, nil, "new, version 1, revision +1"},
+		{nested(delFrom) + nested(put), nil, "new, version 1, revision +1"},
+
+		{nested(del) + nested(put), duplicate, unchanged},
+		{nested(otherwise(delRange)) + nested(put), duplicate, unchanged},
+		{nested(put) + del, duplicate, unchanged},
+		{del + nested(put), duplicate, unchanged},
+		{put + nested(del), duplicate, unchanged},
+		{nested(del) + put, duplicate, unchanged},
+		{nested(put + del), duplicate, unchanged},
+		{nested(put) + nested(del) + nested(put), duplicate, unchanged},
+		{put + delFrom + put, duplicate, unchanged},
+		{delFrom + keep, errs.Precondition, unchanged}, // clients get "key not found"; etcd crashes
+	} {
+		n.do(t, kv.Command{Op: kv.OpDelete, Key: "k"})
+		n.put(t, "k", "old")
+		get := func() *pb.RangeResponse {
+			resp, err := n.server.Range(directCall(t), &pb.RangeRequest{Key: []byte("k")})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return resp
+		}
+		before := get().Header.Revision
+
+		_, err := n.server.Txn(directCall(t), parse[pb.TxnRequest](t, tt.request))
+		after := get()
+		added := after.Header.Revision - before
+		got := fmt.Sprintf("deleted, revision +%d", added)
+		for _, e := range after.Kvs {
+			got = fmt.Sprintf("%s, version %d, revision +%d", e.Value, e.Version, added)
+		}
+		if !errors.Is(err, tt.err) || got != tt.want {
+			t.Errorf("%s: %s, %v; want %s, %v", tt.request, got, err, tt.want, tt.err)
+		}
+	}
+}
+
+// A key that is created and deleted in one transaction uses up a revision, and leaves no event.
+func TestRevisionWithoutEvents(t *testing.T) {
+	n := serve(t)
+	w := n.watch(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("k")})
+	w.want("0@1 created")
+
+	request := nested(`success {request_put {key: "k"}}`) + nested(`success {request_delete_range {key: "k"}}`)
+	resp, err := n.server.Txn(directCall(t), parse[pb.TxnRequest](t, request))
+	if err != nil || resp.Header.Revision != 2 {
+		t.Fatalf("%v, %v", resp, err)
+	}
+	w.progress()
+	w.want("-1@2")
+
+	n.put(t, "k", "v")
+	w.want("0@3 put k=v:3")
+	w.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 2})
+	w.want("1@3 created", "1@3 put k=v:3")
 }
 
 // fill creates the keys 0 to count-1 in one revision.

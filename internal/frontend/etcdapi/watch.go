@@ -466,7 +466,7 @@ func (ws *watchStream) split(w *oneWatch, encode encoder, events iter.Seq[*kv.Ev
 	m := message(0)
 	for e := range events {
 		size := encodedSize(e, w.prev)
-		if w.fragment && m.next > m.first && m.size+size >= maxRequest {
+		if w.fragment && m.next > m.first && m.size+size >= frontend.DefaultEtcdRequest {
 			m.Fragment = true
 			messages = append(messages, m)
 			m = message(m.next)

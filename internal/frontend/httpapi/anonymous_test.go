@@ -66,7 +66,7 @@ func TestProtectedKeysStayProtected(t *testing.T) {
 	s.as(t, "", 401, "GET /v1/kv/k1000", "")
 }
 
-// A cluster whose token anonymous may read all keys has no authentication worth the name, as a source or as a target.
+// A cluster whose anonymous token can read all keys is treated as having no authentication, as a source or as a target.
 func TestPublicCluster(t *testing.T) {
 	const key = `{"key":"k","value":""}` + "\n"
 	public := newTokenStore(t, true)

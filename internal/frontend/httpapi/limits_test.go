@@ -75,7 +75,7 @@ func requestLimits() []limitRow {
 		{"comparisons in a transaction", countText(maxTxnCompares), "400"},
 		{
 			"results of all gets in a transaction",
-			fmt.Sprintf("%s entries, %s; %s with an `Idempotency-Key`",
+			fmt.Sprintf("%s entries, %s unless there is only one; %s with an `Idempotency-Key`",
 				countText(kv.MaxTxnItems), sizeText(kv.MaxTxnReadBytes), sizeText(kv.MaxStoredResultBytes)),
 			"413",
 		},

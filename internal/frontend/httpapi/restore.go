@@ -158,7 +158,7 @@ func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 // tokens learns which ones exist.
 func (im *importer) addToken(e *importEntry) error {
 	im.savedBytes += len(e.value)
-	if im.savedBytes > kv.MaxValueSize { // no store has that much token data; see kv.MaxTokenBytes
+	if im.savedBytes > kv.MaxSavedTokenBytes {
 		return errs.ExceedsMemory
 	}
 	t, err := im.decodeWithinBudget(e)

@@ -372,7 +372,7 @@ func (u *undoCall) bodyLimits() entryLimits {
 	switch {
 	case u.c.req.Token.Rights.Allows(kv.Span{}, true):
 	case member.ServesEtcd:
-		limits.value = max(member.MaxValueBytes, frontend.MaxEtcdRequest)
+		limits.value = max(member.MaxValueBytes, int64(member.MaxEtcdRequest()))
 	default:
 		limits.key = member.MaxKeyBytes
 		limits.value = member.MaxValueBytes

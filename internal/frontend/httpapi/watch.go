@@ -67,6 +67,12 @@ func (c *Call) serveWatch() error {
 	if err := c.checkWatch(); err != nil {
 		return err
 	}
+	// With HTTP/1.1, net/http notices that the client has left only after the body has been read.
+	if c.r.ProtoMajor == 1 {
+		if _, err := c.readBody(nil, minBodyBuffer); err != nil {
+			return err
+		}
+	}
 	err := c.req.Read(func(ctx context.Context) error { return c.api.backend.Sync(ctx, c.read) })
 	if err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -722,4 +724,21 @@ func TestWatchProgressAfterCompaction(t *testing.T) {
 		b.do(put("a", "1"))
 		plain.want("3: put a=1") // this client has not requested progress
 	})
+}
+
+// A watch ends when its client leaves, even if the request has a body and no key changes.
+func TestWatchWithBodyEnds(t *testing.T) {
+	h, _ := newReferenceAPI(t, testLimits())
+	for _, rest := range []string{"Content-Length: 2\r\n\r\n{}", "Transfer-Encoding: chunked\r\n\r\n", "Content-Length: 2\r\n\r\n"} {
+		var started, ended atomic.Bool
+		c := rawhttp.Dial(t, serveTest(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer ended.Store(true)
+			started.Store(true)
+			h.ServeHTTP(w, r)
+		})))
+		c.Send("GET /v1/watch?prefix=idle HTTP/1.1\r\nHost: pontoon\r\n" + rest)
+		poll.Until(t, "the watch to start", started.Load)
+		c.Close()
+		poll.Until(t, "the watch to end", ended.Load)
+	}
 }

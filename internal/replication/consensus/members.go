@@ -271,10 +271,14 @@ func (r *Rules) logChange(c membership.TableChange, before, after *membership.Ta
 	setsURL := c.Op == membership.OpUpdate && len(c.Member.PeerURLs) > 0
 	if setsURL && c.Member.ID == r.Config.ID {
 		var err error
-		if !slices.Contains(c.Member.PeerURLs, r.Config.PeerURL()) {
+		if !slices.ContainsFunc(c.Member.PeerURLs, r.Config.ServesPeerURL) {
 			err = fmt.Errorf("its peer URL is now %s, not %s", c.Member.PeerURLs[0], r.Config.PeerURL())
 		}
-		peerURLTask.Report(r.Logger, err)
+		task := peerURLTask
+		if r.Config.AsEtcd {
+			task.Hint = "restart it with its new URL in --listen-peer-urls"
+		}
+		task.Report(r.Logger, err)
 	}
 	isNewCluster := before.ClusterLevel == 0
 	if !isNewCluster && after.Level() > before.ClusterLevel {

@@ -15,10 +15,19 @@ import (
 // startingReason is what clients are told while the member is briefly checking its peers.
 func startingReason() string { return "the member is starting" }
 
+// logReason returns what clients are told when the real reason must not be disclosed to them.
+func logReason() string { return "see this member's log for what it is waiting for" }
+
 // serveWaiting serves both ports of a member that is not in a cluster yet, until stop is called.
 // Peers receive info, unless it is nil, and clients receive an error with the result of reason.
 func (s *Starter) serveWaiting(info *transport.ClusterInfo, reason func() string) (stop func()) {
-	peers := func(w http.ResponseWriter, r *http.Request) {
+	return s.servePorts(serveInfo(func() *transport.ClusterInfo { return info }), reason)
+}
+
+// serveInfo returns a handler for the peer port that responds with the result of current, unless that is nil.
+func serveInfo(current func() *transport.ClusterInfo) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		info := current()
 		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
 			http.Error(w, "it is waiting to join or rejoin the cluster; see its log", http.StatusServiceUnavailable)
 			return
@@ -26,18 +35,26 @@ func (s *Starter) serveWaiting(info *transport.ClusterInfo, reason func() string
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 	}
-	return s.servePorts(peers, reason)
 }
 
 // servePorts is like serveWaiting, but with any handler for the peer port.
 func (s *Starter) servePorts(peers http.HandlerFunc, reason func() string) (stop func()) {
 	clients := func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, reason()) }
-	stopPeers := s.servePort(s.Peers, peers)
-	stopClients := s.servePort(s.Clients, clients)
-	return func() {
-		stopPeers()
-		stopClients()
+	stops := []func(){s.servePort(s.Clients, clients)}
+	for _, l := range s.Peers {
+		stops = append(stops, s.servePort(l, peers))
 	}
+	return func() {
+		for _, stop := range stops {
+			stop()
+		}
+	}
+}
+
+// closePorts closes the ports so that they can be reopened. Nothing may be serving them.
+func (s *Starter) closePorts() {
+	stop := s.serveWaiting(nil, startingReason)
+	stop()
 }
 
 // servePort serves l, which may be nil, until stop is called. stop closes l.

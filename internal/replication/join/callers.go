@@ -89,7 +89,7 @@ type callerList struct {
 // serve records the caller's peer URL, and rejects the request.
 func (c *callerList) serve(w http.ResponseWriter, r *http.Request) {
 	first, _, _ := strings.Cut(r.Header.Get("X-PeerURLs"), ",")
-	if url, err := membership.ParseURL(first); err == nil && url != c.own {
+	if url, err := membership.ParseURL(first); err == nil && !membership.SameAddress(url, c.own) {
 		c.add(url)
 	}
 	http.Error(w, "it is starting; see its log", http.StatusServiceUnavailable)
@@ -98,7 +98,8 @@ func (c *callerList) serve(w http.ResponseWriter, r *http.Request) {
 func (c *callerList) add(url string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.mu.urls) < maxCallers && !slices.Contains(c.mu.urls, url) {
+	known := slices.ContainsFunc(c.mu.urls, func(other string) bool { return membership.SameAddress(other, url) })
+	if len(c.mu.urls) < maxCallers && !known {
 		c.mu.urls = append(c.mu.urls, url)
 	}
 }

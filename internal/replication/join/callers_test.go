@@ -108,7 +108,7 @@ func TestCallerList(t *testing.T) {
 	for _, header := range []string{"", "b:1", "http://b:1/path", "http://a:1", "https://B:1", "http://b:1", "http://c:1,http://d:1"} {
 		call(header)
 	}
-	if got := callers.urls(); !slices.Equal(got, []string{"http://b:1", "http://c:1"}) {
+	if got := callers.urls(); !slices.Equal(got, []string{"https://b:1", "http://c:1"}) {
 		t.Errorf("collected %q", got)
 	}
 	for i := range 2 * maxCallers {

@@ -117,7 +117,7 @@ func (s *Starter) peerConfirmsURL(ctx context.Context, table *membership.Table) 
 			continue
 		}
 		self, ok := peer.Info.Members.Current(s.Cfg.ID)
-		if ok && slices.Contains(self.PeerURLs, s.Cfg.PeerURL()) {
+		if ok && self.IsAt(s.Cfg.PeerURL()) {
 			return true
 		}
 	}
@@ -133,7 +133,7 @@ func matchesTable(cfg *config.Config, table *membership.Table) (moved, ok bool) 
 		if !inTable {
 			continue
 		}
-		sameURL := slices.Contains(member.PeerURLs, entry.URL)
+		sameURL := member.IsAt(entry.URL)
 		if entry.ID == cfg.ID {
 			moved = !sameURL
 			continue
@@ -162,7 +162,7 @@ func (s *Starter) compareMembers(ctx context.Context, table *membership.Table) e
 			unknownURLs = append(unknownURLs, entry.URL)
 			add := addCommand(s.Cfg, table, entry.ID, entry.URL)
 			differences = append(differences, fmt.Sprintf("member %d is not in the cluster; to add it: %s", entry.ID, add))
-		case !slices.Contains(member.PeerURLs, entry.URL) && !s.Cfg.Moved:
+		case !member.IsAt(entry.URL) && !s.Cfg.Moved:
 			differences = append(differences,
 				fmt.Sprintf("member %d is at %s, not at %s", entry.ID, member.PeerURLs[0], entry.URL))
 		}

@@ -26,6 +26,26 @@ type ForcedCluster struct {
 	LastTerm  uint64            // term of that entry
 }
 
+// errNothingToForce marks refusals after which the member can simply be started normally.
+var errNothingToForce = fmt.Errorf("%w", storage.ErrRefused)
+
+const forcedWarning = "this member is now the only member of a new cluster, and writes that only the others had are lost; " +
+	"remove --force-new-cluster before you add members"
+
+// ForceAtStart implements etcd's --force-new-cluster for a member that has Pontoon's data. Unlike ForceNewCluster, it
+// succeeds if there is nothing to do, because operators often leave the flag set for the next start.
+func ForceAtStart(ctx context.Context, dir string, log *zap.Logger) error {
+	forced, err := ForceNewCluster(ctx, dir, 0, false, log)
+	if errors.Is(err, errNothingToForce) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("--force-new-cluster: %w", err)
+	}
+	log.Warn(forcedWarning, zap.Uint64("committed", forced.Committed), zap.Uint64("last", forced.Last))
+	return nil
+}
+
 // ForceNewCluster makes the member whose data is in dir the only member of a new cluster. If id is
 // not 0, it must be this member's current ID or its --id. ForceNewCluster fails while a majority of the current
 // cluster is available, because this member may lack acknowledged writes. A dry run only checks
@@ -34,7 +54,7 @@ func ForceNewCluster(
 	ctx context.Context, dir string, id uint64, dryRun bool, log *zap.Logger,
 ) (forced *ForcedCluster, err error) {
 	if _, err := os.Stat(filepath.Join(dir, "LOCK")); err != nil {
-		return nil, fmt.Errorf("%w: %s is not the data directory of a member: %w", storage.ErrRefused, dir, err)
+		return nil, fmt.Errorf("%w: %s is not the data directory of a member: %w", errNothingToForce, dir, err)
 	}
 	if owner := storage.ReadOwner(dir); id == 0 || id == owner.FlagID {
 		id = owner.MemberID
@@ -47,7 +67,7 @@ func ForceNewCluster(
 	}
 	defer func() { err = errors.Join(err, disk.Close()) }()
 	if !disk.Exists() {
-		return nil, fmt.Errorf("%w: %s is empty", storage.ErrRefused, dir)
+		return nil, fmt.Errorf("%w: %s is empty", errNothingToForce, dir)
 	}
 
 	loaded, err := disk.Load()
@@ -87,11 +107,11 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 	running := runningMembers(ctx, call, table)
 	if !lostData {
 		if len(table.Members) == 1 {
-			return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
+			return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", errNothingToForce, id)
 		}
 		if slices.Equal(table.Voters(), []uint64{id}) {
 			return fmt.Errorf("%w: member %d is the only voter of its cluster; if it was restored from an older image, "+
-				"run pontoon recover on a learner; otherwise start it", storage.ErrRefused, id)
+				"run pontoon recover on a learner; otherwise start it", errNothingToForce, id)
 		}
 		running[id] = table
 	}
@@ -99,11 +119,15 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 	for _, view := range running {
 		alive := slices.DeleteFunc(view.Voters(), func(voter uint64) bool { return running[voter] == nil })
 		if len(alive) > len(view.Voters())/2 {
-			return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
-				"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
+			return errMajorityRunning(alive)
 		}
 	}
 	return nil
+}
+
+func errMajorityRunning(ids []uint64) error {
+	return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
+		"to force a new cluster anyway, stop the others first", storage.ErrRefused, ids)
 }
 
 // runningMembers queries the members of table, and the members that they know of. It returns their tables by member ID.

@@ -39,6 +39,7 @@ type Joiner struct {
 	Number       uint64              // instance ID: the random ID of the data directory, see membership.Member
 	MayBootstrap bool                // whether it may create a new cluster if no other member has data
 	FindID       bool                // whether to look up its ID in an existing cluster by peer URL instead of using Cfg.ID
+	OwnCluster   uint64              // if set, the table of the cluster with this ID determines this member's peer URL
 	Retired      *storage.Retirement // if set, this member replaces the retired one
 	Known        []membership.Member // callers, or members listed in old files; queried in addition to --cluster
 	Call         transport.PeerClient
@@ -71,7 +72,7 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 			return nil, err
 		}
 		if err != nil {
-			return nil, fmt.Errorf("join: gave up after %v: %v", j.Cfg.JoinTimeout, j.Cfg.WithFlagNames(j.clientReason()))
+			return nil, fmt.Errorf("join: gave up after %v: %v", j.Cfg.JoinTimeout, j.clientReason())
 		}
 	}
 }
@@ -79,7 +80,7 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 // setWaitReason records why the member is waiting, and logs the reason if it has changed.
 func (j *Joiner) setWaitReason(why string) {
 	if before := j.waitReason.Swap(why); before != why {
-		j.Log.Info("waiting for "+j.awaited(), zap.String("error", j.Cfg.WithFlagNames(why)))
+		j.Log.Info("waiting for "+j.awaited(), zap.String("error", why))
 	}
 }
 
@@ -135,8 +136,9 @@ func otherURLs(cfg *config.Config, known []membership.Member) []string {
 	urls := cfg.OtherURLs()
 	for _, member := range known {
 		url := member.PeerURLs[0]
-		isSelf := member.ID == cfg.ID || url == cfg.PeerURL()
-		if !isSelf && !slices.Contains(urls, url) {
+		isSelf := member.ID == cfg.ID || member.IsAt(cfg.PeerURL())
+		isListed := slices.Contains(cfg.Schemes(urls), withScheme(cfg, url))
+		if !isSelf && !isListed {
 			urls = append(urls, url)
 		}
 	}
@@ -200,6 +202,9 @@ func (j *Joiner) checkBothAreNew(peer transport.QueryResult) error {
 	if !errors.Is(peer.Err, transport.ErrNoData) || j.Retired != nil {
 		return peer.Err
 	}
+	if peer.Info.Ballot != nil {
+		return fmt.Errorf("%s has etcd's data, and is waiting until a majority of etcd's voters run Pontoon", peer.URL)
+	}
 	if !j.MayBootstrap {
 		return fmt.Errorf("%s is also waiting for a cluster; start the first members of a new cluster without --join", peer.URL)
 	}
@@ -216,7 +221,7 @@ func (j *Joiner) checkSameFlags(peer transport.QueryResult) error {
 	}
 	if !slices.Contains(j.Cfg.Cluster, membership.ClusterEntry{ID: peer.Info.Member, URL: peer.URL}) {
 		i := slices.IndexFunc(j.Cfg.Cluster, func(p membership.ClusterEntry) bool { return p.URL == peer.URL })
-		return fmt.Errorf("%s is the URL of member %d, but the process there was started with --id %d; "+
+		return fmt.Errorf("%s is the URL of member %d, but the process there runs as member %d; "+
 			"correct its --id, or --cluster on all members", peer.URL, j.Cfg.Cluster[i].ID, peer.Info.Member)
 	}
 	return nil
@@ -246,6 +251,9 @@ func (j *Joiner) join(ctx context.Context, url string, table *membership.Table) 
 				describeMembers(&j.Cfg, table), j.Cfg.Name, withScheme(&j.Cfg, j.Cfg.PeerURL()))
 		}
 		j.Cfg.Rename(id)
+	}
+	if self, ok := table.Current(j.Cfg.ID); ok && table.ClusterID == j.OwnCluster {
+		j.Cfg.SetPeerURL(self.PeerURLs[0])
 	}
 
 	if err := j.checkDuplicate(ctx, table); err != nil {
@@ -279,7 +287,7 @@ func (j *Joiner) checkDuplicate(ctx context.Context, table *membership.Table) er
 	if j.Retired != nil || !hasOtherInstance(self, j.Number) {
 		return nil
 	}
-	elsewhere := !slices.Contains(self.PeerURLs, j.Cfg.PeerURL())
+	elsewhere := !self.IsAt(j.Cfg.PeerURL())
 	if j.Cfg.Replace && elsewhere {
 		return nil // the ID is in use at another URL, so this member gets the one that was added for its own URL
 	}

@@ -119,7 +119,7 @@ func TestWrongID(t *testing.T) {
 	}
 	n := &Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 1, Cluster: peers}}
 	info[1] = transport.ClusterInfo{Member: 1, Number: 8, Cluster: describeCluster(&n.Cfg)}
-	want := peers[1].URL + " is the URL of member 2, but the process there was started with --id 1"
+	want := peers[1].URL + " is the URL of member 2, but the process there runs as member 1"
 	if _, _, err := n.queryMembers(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("without a cluster: %v, want %q", err, want)
 	}

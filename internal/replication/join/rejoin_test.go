@@ -171,12 +171,13 @@ func (c *fakeCluster) start() (*storage.Loaded, error) {
 	m.Call = transport.PeerClient{Identity: c.identity, Plain: true}
 	m.Reopen = func() (err error) {
 		if m.Clients, err = net.Listen("tcp", "127.0.0.1:0"); err == nil {
-			m.Peers, err = net.Listen("tcp", strings.TrimPrefix(cfg.PeerURL(), "http://"))
+			m.Peers = make([]net.Listener, 1)
+			m.Peers[0], err = net.Listen("tcp", membership.Address(cfg.PeerURL()))
 		}
 		return err
 	}
 	must(c.t, m.Reopen())
-	defer func() { _, _, _ = m.Peers.Close(), m.Clients.Close(), m.Disk.Close() }()
+	defer func() { _, _, _ = m.Peers[0].Close(), m.Clients.Close(), m.Disk.Close() }()
 	r, _, err := m.Start(ctx)
 	if errors.Is(err, context.Canceled) {
 		return nil, context.Cause(ctx)

@@ -19,7 +19,8 @@ import (
 // The flags stay the same, as they must in Kubernetes. After a replacement, therefore, the ID in the data directory
 // takes precedence over --id.
 
-// Identify returns cfg with the member's current ID.
+// Identify returns cfg with the member's current ID. With etcd's flags, a member that has data also gets the peers that
+// were recorded at its last start, which it needs if it has no readable snapshot with a member table.
 func Identify(cfg config.Config) config.Config {
 	cfg.FlagID = cfg.ID
 	owner := storage.ReadOwner(cfg.DataDir)
@@ -27,7 +28,18 @@ func Identify(cfg config.Config) config.Config {
 	if owner.FlagID == cfg.ID || idFromDisk {
 		cfg.Rename(owner.MemberID)
 	}
+	if idFromDisk && !cfg.Moved {
+		cfg.Cluster = withSelf(&cfg, storage.ReadPeers(cfg.DataDir))
+	}
 	return cfg
+}
+
+// withSelf returns peers with an entry for this member.
+func withSelf(cfg *config.Config, peers []membership.ClusterEntry) []membership.ClusterEntry {
+	if slices.ContainsFunc(peers, func(p membership.ClusterEntry) bool { return p.ID == cfg.ID }) {
+		return peers
+	}
+	return append(peers, membership.ClusterEntry{ID: cfg.ID, URL: cfg.PeerURL()})
 }
 
 // tablePeers returns the members of table in the form of --cluster. etcd's flags have no IDs, and describe only the
@@ -36,10 +48,7 @@ func tablePeers(cfg *config.Config, table *membership.Table) (peers []membership
 	for _, m := range table.Members {
 		peers = append(peers, membership.ClusterEntry{ID: m.ID, URL: m.PeerURLs[0]})
 	}
-	if table.Index(cfg.ID) < 0 {
-		peers = append(peers, membership.ClusterEntry{ID: cfg.ID, URL: cfg.PeerURL()})
-	}
-	return peers
+	return withSelf(cfg, peers)
 }
 
 // withSuccessors returns the peers in --cluster, using the successor's ID for each peer that was replaced.
@@ -73,7 +82,7 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Cl
 
 		sameID, _ := table.Get(p.ID)
 		idIsTaken := slices.ContainsFunc(cfg.Cluster, func(other membership.ClusterEntry) bool {
-			return slices.Contains(sameID.PeerURLs, other.URL)
+			return sameID.IsAt(other.URL)
 		})
 		if idIsTaken {
 			peers[i].ID = next
@@ -134,7 +143,7 @@ func (j *Joiner) CheckRejoin(table *membership.Table) error {
 		return j.refuse("it was removed from the cluster; to use this machine again, start it with --replace and an empty --data-dir")
 	case !inCluster:
 		return fmt.Errorf("member %d is not in the cluster of %s; check --cluster", id, describeMembers(&j.Cfg, table))
-	case !slices.Contains(current.PeerURLs, ownURL):
+	case !current.IsAt(ownURL):
 		return fmt.Errorf("member %d is at %s in the cluster but at %s in --cluster; fix --cluster, or move the member (%s)",
 			current.ID, current.PeerURLs[0], ownURL, command(&j.Cfg, table, "move %d %s", current.ID, ownURL))
 	case !table.MajorityWithout(current.ID):

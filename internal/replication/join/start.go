@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 
 	"go.uber.org/zap"
 
@@ -17,19 +16,21 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/etcdswap"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
 
 // Starter contains what is needed to start this member.
 type Starter struct {
-	Cfg            *config.Config // Start may change ID, Cluster and Moved
-	Disk           *storage.Store
-	Log            *zap.Logger
-	Call           transport.PeerClient
-	Peers, Clients net.Listener    // used while the member is waiting, and then closed; Clients may be nil
-	Reopen         func() error    // opens both listeners again, and stores them in Peers and Clients
-	Renamed        func(id uint64) // called when the member gets a new ID
+	Cfg     *config.Config // Start may change ID, Cluster and Moved
+	Disk    *storage.Store
+	Log     *zap.Logger
+	Call    transport.PeerClient
+	Peers   []net.Listener  // used while the member is waiting, and then closed
+	Clients net.Listener    // like Peers; may be nil
+	Reopen  func() error    // opens all listeners again, and stores them in Peers and Clients
+	Renamed func(id uint64) // called when the member gets a new ID
 
 	Guard func(http.Handler) http.Handler // keeps web pages from using Peers and Clients
 }
@@ -49,7 +50,11 @@ func (s *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 	if err := os.Remove(s.Disk.NumberPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
-	s.keepEtcdOut()
+	if s.Cfg.EtcdDir != "" {
+		if err := etcdswap.Dir(s.Cfg.EtcdDir).Finish(); err != nil {
+			return nil, nil, fmt.Errorf("could not lock etcd out of the data directory: %w", err)
+		}
+	}
 
 	entered := table != nil // the member has just joined or created a cluster
 	switch {
@@ -68,7 +73,19 @@ func (s *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 			"choose another --data-dir or fix --cluster",
 			storage.ErrRefused, s.Cfg.DataDir, loaded.Meta.ClusterID, table.ClusterID)
 	}
+	s.checkScheme()
 	return loaded, table, nil
+}
+
+// checkScheme logs a warning if the other members cannot connect to this one because of the scheme of its peer URL. The
+// member still starts, because it may be needed for the majority that corrects the URL.
+func (s *Starter) checkScheme() {
+	url := s.Cfg.PeerURL()
+	if s.Cfg.AsEtcd && len(s.Cfg.OtherURLs()) > 0 && !s.Cfg.ListensWithSchemeOf(url) {
+		s.Log.Warn("no URL in --listen-peer-urls has the scheme of this member's peer URL, so the others cannot "+
+			"connect to it; fix --listen-peer-urls, or change the peer URL with etcdctl member update",
+			zap.String("url", url))
+	}
 }
 
 // checkLoaded returns an error if a member that has a snapshot must not start with these flags, this version or this
@@ -87,8 +104,7 @@ func (s *Starter) checkLoaded(ctx context.Context, loaded *storage.Loaded, enter
 		}
 	} else if !entered {
 		// etcd's flags describe only the initial cluster, so the ports are opened again for the members in the table.
-		closePorts := s.serveWaiting(nil, startingReason)
-		closePorts()
+		s.closePorts()
 		if err := s.reopen(last); err != nil {
 			return err
 		}
@@ -96,21 +112,17 @@ func (s *Starter) checkLoaded(ctx context.Context, loaded *storage.Loaded, enter
 	return s.checkSoleVoter(ctx, loaded)
 }
 
-// keepEtcdOut creates a file where etcd needs a directory. If etcd's binary returns, for example with a package upgrade,
-// it then fails instead of serving an empty store without authentication.
-func (s *Starter) keepEtcdOut() {
-	if !s.Cfg.AsEtcd {
-		return
-	}
-	if err := os.WriteFile(filepath.Join(s.Cfg.DataDir, "member"), nil, 0o600); err != nil {
-		s.Log.Warn("could not protect the data directory from being used by etcd", zap.Error(err))
-	}
-}
-
 // load loads the data directory. If the member had to join a cluster first, it also returns the member table.
 func (s *Starter) load(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
+	hasEtcdData, err := s.hasEtcdData()
+	if err != nil {
+		return nil, nil, err
+	}
+
 	createFiles := s.initialize
-	if s.Disk.Exists() {
+	if hasEtcdData {
+		createFiles = s.continueEtcd
+	} else if s.Disk.Exists() {
 		s.ignoreInitialData("this member already has data")
 		loaded, err := s.Disk.Load()
 		if errors.Is(err, storage.ErrDamaged) {
@@ -120,6 +132,8 @@ func (s *Starter) load(ctx context.Context) (*storage.Loaded, *membership.Table,
 			return loaded, nil, err
 		}
 		createFiles = s.rejoin
+	} else if err := s.applyFirstStart(); err != nil {
+		return nil, nil, err
 	}
 
 	instanceID, err := s.Disk.MemberNumber()
@@ -132,6 +146,31 @@ func (s *Starter) load(ctx context.Context) (*storage.Loaded, *membership.Table,
 	}
 	loaded, err := s.Disk.Load()
 	return loaded, table, err
+}
+
+// applyFirstStart applies etcd's settings for the first start. It opens the ports again, so that they accept the
+// certificates of the members in these settings.
+func (s *Starter) applyFirstStart() error {
+	if !s.Cfg.AsEtcd {
+		return nil
+	}
+	s.closePorts()
+	if err := s.Cfg.ApplyFirstStart(); err != nil {
+		return err
+	}
+	if err := s.Call.Identity.SetMember(s.Cfg.ID); err != nil {
+		return err
+	}
+	s.Renamed(s.Cfg.ID)
+	return s.Reopen()
+}
+
+// hasEtcdData reports whether the member must continue with the data that etcd has left.
+func (s *Starter) hasEtcdData() (bool, error) {
+	if s.Cfg.EtcdDir == "" {
+		return false, nil
+	}
+	return etcdswap.Dir(s.Cfg.EtcdDir).Pending(s.Disk.Exists())
 }
 
 // resume returns the member table for a member that has joined but has no snapshot. Its files belong to its current ID,
@@ -151,7 +190,11 @@ func (s *Starter) resume(ctx context.Context, meta storage.Metadata) (*membershi
 
 // newJoiner returns a joiner for a data directory with this instance ID.
 func (s *Starter) newJoiner(instanceID uint64) *Joiner {
-	return &Joiner{Cfg: *s.Cfg, Number: instanceID, Known: s.Disk.SalvageTable().Members, Call: s.Call, Log: s.Log}
+	j := &Joiner{Cfg: *s.Cfg, Number: instanceID, Known: s.Disk.SalvageTable().Members, Call: s.Call, Log: s.Log}
+	if s.Cfg.AsEtcd && !s.Cfg.Moved {
+		j.OwnCluster = storage.ReadOwner(s.Disk.Dir).ClusterID
+	}
+	return j
 }
 
 // initialize creates the files of a member without data after it has joined or created a cluster,
@@ -197,23 +240,33 @@ func (s *Starter) initialData() (data *kv.State, token string, err error) {
 	if err != nil {
 		return nil, "", fmt.Errorf("%w: --initial-data: %w", storage.ErrRefused, err)
 	}
-	s.Log.Info("read initial data",
+	s.logData("read initial data", data)
+	return data, fmt.Sprintf("%s with data %016x", cfg.ClusterToken, data.Hash()), nil
+}
+
+// logData logs a summary of data that was read from etcd's files.
+func (s *Starter) logData(message string, data *kv.State) {
+	s.Log.Info(message,
 		zap.Int64("revision", data.Revision()),
 		zap.Int64("compacted", data.History().Compacted()),
 		zap.Int("keys", data.Len()),
 		zap.Int("leases", data.Leases()),
 		zap.Int("users", len(data.Tokens())),
 		zap.Bool("auth_enabled", data.NeedsToken()))
-	return data, fmt.Sprintf("%s with data %016x", cfg.ClusterToken, data.Hash()), nil
+}
+
+// importLimits returns the limits that etcd's files must meet for a member with this configuration.
+func importLimits(cfg *config.Config) etcdsnap.Limits {
+	return etcdsnap.Limits{
+		Memory:   cfg.MaxDataBytes,
+		NoUsers:  cfg.Secure() && cfg.Insecure,
+		NoSecret: !cfg.AlwaysAuthenticates(),
+	}
 }
 
 // readInitialData reads the file of --initial-data, and raises its revision by cfg.BumpRevision.
 func readInitialData(cfg *config.Config) (*kv.State, error) {
-	data, err := etcdsnap.Read(cfg.InitialData, etcdsnap.Limits{
-		Memory:   cfg.MaxDataBytes,
-		NoUsers:  cfg.Secure() && cfg.Insecure,
-		NoSecret: !cfg.AlwaysAuthenticates(),
-	})
+	data, err := etcdsnap.Read(cfg.InitialData, importLimits(cfg))
 	if err != nil {
 		return nil, err
 	}
@@ -250,7 +303,7 @@ func (s *Starter) enter(ctx context.Context, j *Joiner) (*membership.Table, erro
 	}
 	reason := j.clientReason
 	if s.Cfg.Secure() { // clients are not authenticated here
-		reason = func() string { return "see this member's log for what it is waiting for" }
+		reason = logReason
 	}
 	stop := s.serveWaiting(info, reason)
 	table, err := j.Enter(ctx)
@@ -259,21 +312,35 @@ func (s *Starter) enter(ctx context.Context, j *Joiner) (*membership.Table, erro
 		return nil, err
 	}
 
-	if j.Cfg.ID != s.Cfg.ID {
-		if err := s.Call.Identity.SetMember(j.Cfg.ID); err != nil {
-			return nil, err
-		}
-		s.Cfg.Rename(j.Cfg.ID)
-		s.Renamed(j.Cfg.ID)
+	if err := s.rename(j.Cfg.ID); err != nil {
+		return nil, err
 	}
 	return table, s.reopen(table)
 }
 
+// rename gives this member the ID that it has in its cluster.
+func (s *Starter) rename(id uint64) error {
+	if id == s.Cfg.ID {
+		return nil
+	}
+	if err := s.Call.Identity.SetMember(id); err != nil {
+		return err
+	}
+	s.Cfg.Rename(id)
+	s.Renamed(id)
+	return nil
+}
+
 // reopen opens the ports again. With etcd's flags, or if --cluster lists no other member, the peer port then accepts
-// the certificates of the members in table.
+// the certificates of the members in table. With etcd's flags, reopen also records these members for Identify.
 func (s *Starter) reopen(table *membership.Table) error {
 	if s.Cfg.AsEtcd || len(s.Cfg.OtherURLs()) == 0 {
 		s.Cfg.Cluster = tablePeers(s.Cfg, table)
+	}
+	if s.Cfg.AsEtcd {
+		if err := s.Disk.RecordPeers(s.Cfg.Cluster); err != nil {
+			return err
+		}
 	}
 	return s.Reopen()
 }

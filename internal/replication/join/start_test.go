@@ -102,7 +102,8 @@ func (s *site) start(id uint64, list []membership.ClusterEntry) {
 	m := &Starter{Cfg: cfg, Disk: disk, Log: zap.New(core), Guard: unguarded}
 	m.Reopen = func() (err error) {
 		if m.Clients, err = net.Listen("tcp", "127.0.0.1:0"); err == nil {
-			m.Peers, err = net.Listen("tcp", strings.TrimPrefix(s.peers[id-1].URL, "http://"))
+			m.Peers = make([]net.Listener, 1)
+			m.Peers[0], err = net.Listen("tcp", strings.TrimPrefix(s.peers[id-1].URL, "http://"))
 		}
 		return err
 	}
@@ -115,13 +116,13 @@ func (s *site) start(id uint64, list []membership.ClusterEntry) {
 	go func() {
 		defer close(r.done)
 		loaded, table, err := m.Start(ctx)
-		r.err, r.stop = err, func() { _, _, _ = m.Peers.Close(), m.Clients.Close(), disk.Close() }
+		r.err, r.stop = err, func() { _, _, _ = m.Peers[0].Close(), m.Clients.Close(), disk.Close() }
 		if err != nil {
 			r.stop() // the process would end here
 			return
 		}
 		r.cluster, r.loaded = table.ClusterID, loaded
-		s.serve(id, m.Peers, table)
+		s.serve(id, m.Peers[0], table)
 	}()
 }
 

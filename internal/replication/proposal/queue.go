@@ -15,10 +15,11 @@ import (
 )
 
 const (
-	maxBatchBytes    = 1 << 20 // total size of the commands in one log entry; a larger command gets its own entry
-	maxBatchCommands = 4096    // commands in one log entry
-	maxOpen          = 256     // batches that are not applied yet; far below kv.ReplayWindow
-	maxForwarded     = 2       // replaces maxOpen on a follower; see CanOpen
+	maxBatchBytes    = 1 << 20  // total size of the commands in one log entry; a larger command gets its own entry
+	maxCommandBytes  = 48 << 20 // the largest value fits, and the entry stays well below the limit for a peer's message
+	maxBatchCommands = 4096     // commands in one log entry
+	maxOpen          = 256      // batches that are not applied yet; far below kv.ReplayWindow
+	maxForwarded     = 2        // replaces maxOpen on a follower; see CanOpen
 )
 
 // Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
@@ -98,8 +99,11 @@ type Attempt struct{ Tick, Leader, Term uint64 }
 
 // Reserve admits p before it is sent to the raft loop, and reserves space for it. Every command of a client passes through
 // here, so a handler that forgets a check cannot stop the cluster. The error is errs.BadRequest if members could not
-// decode the command, and errs.Overloaded if there is no space.
+// decode the command, errs.TooLarge if they could not receive it, and errs.Overloaded if there is no space.
 func (q *Queue) Reserve(p *Proposal) error {
+	if len(p.command) > maxCommandBytes { // a command can repeat the keys of its request several times
+		return errs.TooLarge
+	}
 	if err := kv.CheckCommand(p.command); err != nil {
 		return fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}

@@ -53,6 +53,19 @@ func TestAbandon(t *testing.T) {
 	}
 }
 
+// The largest value is admitted, but a command that peers might be unable to receive is not.
+func TestCommandsAreBounded(t *testing.T) {
+	q := NewQueue(1, 1, 1<<30, func() {})
+	if err := q.Reserve(put(kv.MaxValueSize)); err != nil {
+		t.Errorf("the largest value: %v", err)
+	}
+	value := make([]byte, maxCommandBytes/2)
+	puts := []kv.TxnOp{{Op: kv.OpPut, Key: "a", Value: value}, {Op: kv.OpPut, Key: "b", Value: value}}
+	if err := q.Reserve(New(&kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: puts}})); !errors.Is(err, errs.TooLarge) {
+		t.Errorf("a larger command: %v", err)
+	}
+}
+
 // Batches have at most maxBatchCommands commands and maxBatchBytes bytes, except a single larger command. The order
 // is kept, even if raft drops a batch.
 func TestBatchesAreBounded(t *testing.T) {

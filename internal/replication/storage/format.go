@@ -11,7 +11,7 @@ import (
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
-const format = 7
+const format = 8
 
 const formatFile = "format"
 
@@ -19,15 +19,10 @@ const formatFile = "format"
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
 	found, err := readFormat(dir)
-	etcd := hasEtcdData(dir)
 	switch {
-	case etcd && err == nil:
-		return false, fmt.Errorf("%w: etcd was started on Pontoon's data in %s, and has created a separate store; "+
-			"to continue with Pontoon's data, move %s away", ErrRefused, dir, filepath.Join(dir, "member"))
-	case etcd:
-		return false, fmt.Errorf("%w: %s is an etcd data directory and was left unchanged; to move its data, start etcd, "+
-			"stop its clients and run 'etcdctl snapshot save FILE', then start all members with an empty --data-dir and "+
-			"'--initial-data FILE' (with etcd's flags: PONTOON_INITIAL_DATA=FILE)", ErrRefused, dir)
+	case hasEtcdData(dir):
+		return false, fmt.Errorf("%w: %s contains etcd's member directory and was left unchanged; to continue with "+
+			"etcd's data, use etcd's settings (see pontoon help etcd); otherwise, move that directory away", ErrRefused, dir)
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
 	case errors.Is(err, errBadFormat):

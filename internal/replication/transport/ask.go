@@ -19,6 +19,7 @@ import (
 
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/etcdswap"
 )
 
 // ClusterInfo is the response to a GET request for InfoPath. It tells a starting member which
@@ -32,6 +33,8 @@ type ClusterInfo struct {
 	// membership.Member) and a description of the cluster that it could create.
 	Number  uint64 `json:"number,string,omitempty"`
 	Cluster string `json:"cluster,omitempty"`
+	// Ballot is also sent by a member that has only etcd's data.
+	Ballot *etcdswap.Ballot `json:"ballot,omitempty"`
 }
 
 // InfoPath is the only path on the peer port that does not require the cluster ID.
@@ -50,6 +53,9 @@ const version = "3.7.0"
 
 // ErrNoAnswer is returned if a peer is not running or does not respond.
 var ErrNoAnswer = errors.New("no response")
+
+// ErrNotPontoon is returned if another program, or another port of a member, responds at a peer URL.
+var ErrNotPontoon = errors.New("not a Pontoon peer address")
 
 // ErrNoData is returned together with the ClusterInfo of a member that is not in a cluster yet.
 var ErrNoData = errors.New("it has no data yet")
@@ -157,7 +163,7 @@ func (c PeerClient) query(ctx context.Context, r call) (*ClusterInfo, error) {
 		return info, fmt.Errorf("%s: %w", r.url, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is not a Pontoon peer address (%w)", r.url, err)
+		return nil, fmt.Errorf("%s is %w (%w)", r.url, ErrNotPontoon, err)
 	}
 	return info, nil
 }
@@ -206,7 +212,7 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 	client := &http.Client{Transport: r.pool, Timeout: r.timeout}
 	resp, err := client.Do(req)
 	if err != nil {
-		err = explainTLSError(connectionError(err))
+		err = c.explainTLSError(connectionError(err))
 		addrs, lookupErr := dns.lastKnown(ctx, req.URL.Hostname())
 		if addrs == nil {
 			err = lookupErr
@@ -218,7 +224,7 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 	defer resp.Body.Close()
 
 	if resp.StatusCode != http.StatusOK {
-		return nil, statusError(resp, r.from, url)
+		return nil, c.statusError(resp, r.from, url)
 	}
 	responder := resp.Header.Get("X-Server-From")
 	bothKnown := r.to != 0 && responder != ""
@@ -229,16 +235,15 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 }
 
 // statusError explains a response from url whose status is not 200.
-func statusError(resp *http.Response, from *Config, url string) error {
+func (c PeerClient) statusError(resp *http.Response, from *Config, url string) error {
 	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10)) // may be incomplete
 	if strings.HasPrefix(string(text), identity.OnlyTLS) {
-		return fmt.Errorf("%s: %w", url, tlsError("the peer requires TLS, but this member does not use it: "+
-			"start it with the --secret-file of the others, or with --cert, --key and --ca"))
+		return fmt.Errorf("%s: %w", url, c.tlsErrors().peerRequiresTLS)
 	}
 	if resp.StatusCode == http.StatusNotFound { // for example from the client port
-		return fmt.Errorf("%s is not a Pontoon peer address (it returned %s); "+
-			"--cluster needs the peer URLs of members, not their client URLs",
-			url, resp.Status)
+		return fmt.Errorf("%s is %w (it returned %s); "+
+			"either it still runs etcd, or --cluster needs the peer URLs of members, not their client URLs",
+			url, ErrNotPontoon, resp.Status)
 	}
 	theirs := resp.Header.Get("X-Etcd-Cluster-ID")
 	bothKnown := from != nil && theirs != ""

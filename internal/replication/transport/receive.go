@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/coreos/go-semver/semver"
@@ -140,9 +141,20 @@ func (t *Transport) rejectOtherCluster(h http.Header) (status int, err error) {
 		return http.StatusGone, errors.New("that member was removed from the cluster")
 	}
 
+	table := t.Node.Table()
+	if len(table.Members) == 0 { // until its first snapshot, this member cannot tell what is wrong
+		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
+	}
+	if slices.Contains(table.Continues, uint64(cluster)) && table.Index(uint64(id)) >= 0 {
+		// Only after a swap does the table still contain the former cluster's other members.
+		t.Log.Error("a member still runs etcd, and cannot serve its clients; replace its binary with Pontoon",
+			zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")))
+		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
+	}
+
 	hint := "one of the two has a wrong --cluster or --data-dir: " +
 		"compare cluster_id in /v1/status and the members in /v1/members of both"
-	if len(t.Node.Table().Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
+	if len(table.Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
 		hint = "its members expect this member at its URL: " + membership.SecondClusterHint + "; otherwise, " + hint
 	}
 	t.Log.Error("rejected a peer of another cluster; "+hint,

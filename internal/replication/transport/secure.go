@@ -10,25 +10,32 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
 )
 
 // PeerClient sends requests to other members. The zero PeerClient does not use TLS.
 type PeerClient struct {
 	Identity *identity.Identity
 	// Plain allows requests without TLS to members that do not use it yet, while a cluster changes
-	// from one to the other. The scheme of a URL in the member table is ignored.
+	// from one to the other.
 	Plain bool
+	// AsEtcd selects etcd's rule: the scheme of a URL decides whether a request uses TLS. Otherwise, the scheme is
+	// ignored, and a member that has an Identity uses TLS.
+	AsEtcd bool
 
 	resolver *resolver   // only tests set it
 	log      *zap.Logger // if set, failed DNS lookups are logged here
 }
 
-// withScheme returns url with the scheme that this member uses for its peers.
+// withScheme returns url with the scheme that this member uses to call it.
 func (c PeerClient) withScheme(url string) string {
-	if c.Identity == nil {
+	switch {
+	case c.AsEtcd:
 		return url
+	case c.Identity == nil:
+		return membership.WithScheme("http", url)
 	}
-	return "https://" + strings.TrimPrefix(url, "http://")
+	return membership.WithScheme("https", url)
 }
 
 // tlsError says why two members cannot communicate because of TLS, and what to do.
@@ -36,17 +43,43 @@ type tlsError string
 
 func (e tlsError) Error() string { return string(e) }
 
+// errNoCertificate occurs only with AsEtcd.
+const errNoCertificate tlsError = "the peer has an https URL, but this member has no certificate for peers: " +
+	"start it with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+
+// tlsErrors are the errors whose advice depends on the kind of settings.
+type tlsErrors struct{ peerIsPlain, peerRequiresTLS, unknownAuthority tlsError }
+
+func (c PeerClient) tlsErrors() tlsErrors {
+	if c.AsEtcd {
+		return tlsErrors{
+			peerIsPlain: "the peer does not use TLS, but its peer URL uses https: " +
+				"restart it with that URL in --listen-peer-urls, or correct the URL with etcdctl member update",
+			peerRequiresTLS: "the peer requires TLS, but its peer URL uses http: " +
+				"correct the URL with etcdctl member update, or restart the peer with that URL in --listen-peer-urls",
+			unknownAuthority: "the peer's certificate is from an unknown authority; " +
+				"compare its --peer-cert-file with this member's --peer-trusted-ca-file",
+		}
+	}
+	return tlsErrors{
+		peerIsPlain: "the peer does not use TLS: start it with the --secret-file of this member, " +
+			"or start this one with --insecure as well until all others have one",
+		peerRequiresTLS: "the peer requires TLS, but this member does not use it: " +
+			"start it with the --secret-file of the others, or with --cert, --key and --ca",
+		unknownAuthority: "the peer has a different secret; compare --secret-file of both",
+	}
+}
+
 // explainTLSError converts an error of a connection to a tlsError if TLS is the cause.
-func explainTLSError(err error) error {
+func (c PeerClient) explainTLSError(err error) error {
 	const compare = "; compare the secret files or certificates, and the clocks, of both"
 	var unknown x509.UnknownAuthorityError
 	var invalid *tls.CertificateVerificationError
 	switch {
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return tlsError("the peer does not use TLS: start it with the --secret-file of this member, " +
-			"or start this one with --insecure as well until all others have one")
+		return c.tlsErrors().peerIsPlain
 	case errors.As(err, &unknown):
-		return tlsError("the peer has a different secret; compare --secret-file of both")
+		return c.tlsErrors().unknownAuthority
 	case errors.As(err, &invalid):
 		return tlsError("invalid peer certificate: " + invalid.Err.Error() + compare)
 	case strings.Contains(err.Error(), "remote error: tls:"): // crypto/tls has no type for it

@@ -515,3 +515,26 @@ func TestTLSErrorsAreExplained(t *testing.T) {
 		})
 	}
 }
+
+// With etcd's settings, only the scheme decides whether a request uses TLS, and the advice names etcd's settings.
+func TestSchemeDecidesWithEtcdSettings(t *testing.T) {
+	ours, theirs := secured(t, secret.New()), secured(t, secret.New())
+	const reached = "not a Pontoon peer address"
+	for _, c := range []struct {
+		we, they     *identity.Identity
+		scheme, want string
+	}{
+		{ours, nil, "http", reached},
+		{ours, ours, "https", reached},
+		{ours, nil, "https", "does not use TLS, but its peer URL uses https"},
+		{ours, ours, "http", "requires TLS, but its peer URL uses http"},
+		{nil, nil, "https", "start it with --peer-cert-file"},
+		{ours, theirs, "https", "--peer-trusted-ca-file"},
+	} {
+		url := membership.WithScheme(c.scheme, listenAs(t, c.they))
+		_, err := PeerClient{Identity: c.we, AsEtcd: true}.Query(t.Context(), url)
+		if err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, want %q", url, err, c.want)
+		}
+	}
+}

@@ -30,6 +30,13 @@ var mutants = []mutant{
 		in:     ".",
 	},
 	{
+		name:   "a swapped member votes for the longest log instead of the most recent one",
+		file:   "internal/replication/etcdswap/ballot.go",
+		before: "cmp.Compare(a.Term, b.Term), ",
+		after:  "",
+		test:   "TestElection$",
+	},
+	{
 		name:   "a repeated acknowledgment overtakes the write in progress",
 		file:   "internal/replication/consensus/writes.go",
 		before: "		w = r.writes.current\n",

@@ -9,8 +9,8 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	{`Lock/|Election/`, `^500 .* → 40[04] `, "etcd returns no code for errors of its own client"},
 	{`KV/Txn.*(result|target):9`, `unknown (operator|target)`, "invalid comparisons"},
 	{
-		`KV/Txn.*(range_end:"\\x00"|request_txn)`, `→ .*duplicate key`,
-		"etcd does not find all duplicate keys in ranges without an end, and in inner transactions",
+		`KV/(Range|Txn).*keys_only:true`, `(^|\.)kvs\[\d+\]\.lease = `,
+		"a keys-only range has the leases, as in etcd 3.6; their omission is reported as a bug (etcd-io/etcd#22209)",
 	},
 	{
 		`KV/Txn.*request_txn.*revision:`, `^ok → .*required revision`,
@@ -22,7 +22,7 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	},
 	{`^Watch/Watch`, `\.prev_kv\.`, "events have their previous entry, even if its revision was compacted"},
 	{
-		`^KV/Compact .*physical:true`, `has been compacted → ok`,
+		`^(JSON )?KV/Compact .*physical:true`, `has been compacted"? → ok`,
 		"a physical compaction erases the revisions that an ordinary one has only hidden",
 	},
 	{`^Maintenance/Status`, `^dbSize`, "an empty store has the size 0"},

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
@@ -42,6 +44,7 @@ func (g generator) sequence() (all []request) {
 			all = append(all, r)
 		}
 	}
+	mayCompact := true
 	for range 20 {
 		call := pick(g, theme...)
 		r, err := newRequest(call, json && g.percent(50) && call != "Watch/Watch")
@@ -49,13 +52,58 @@ func (g generator) sequence() (all []request) {
 			panic(err)
 		}
 		g.fill(r.msg.ProtoReflect(), 0)
-		all = append(all, r)
+
+		// If a revision both puts and deletes a key, a watch with a filter gets other events than netEffect expects,
+		// and a compaction to that revision can crash etcd.
+		if txn, ok := r.msg.(*pb.TxnRequest); ok && putsAndDeletesKey(txn) {
+			if theme[0] == "Watch/Watch" {
+				continue
+			}
+			mayCompact = false
+		}
+		if call != "KV/Compact" || mayCompact {
+			all = append(all, r)
+		}
 	}
 	if theme[0] == "Watch/Watch" {
 		r, _ := parse("Watch/Watch progress_request:{}")
 		all = append(all, r)
 	}
 	return all
+}
+
+// putsAndDeletesKey reports whether a branch of the transaction may both put and delete some key.
+func putsAndDeletesKey(txn *pb.TxnRequest) bool {
+	for _, branch := range [][]*pb.RequestOp{txn.Success, txn.Failure} {
+		ops := withNested(branch)
+		for _, op := range ops {
+			put := op.GetRequestPut()
+			if put != nil && slices.ContainsFunc(ops, func(o *pb.RequestOp) bool { return deletes(o, put.Key) }) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// withNested returns the operations, and those in both branches of all nested transactions.
+func withNested(ops []*pb.RequestOp) (all []*pb.RequestOp) {
+	for _, op := range ops {
+		txn := op.GetRequestTxn()
+		all = append(all, op)
+		all = append(all, withNested(slices.Concat(txn.GetSuccess(), txn.GetFailure()))...)
+	}
+	return all
+}
+
+// deletes reports whether op is a delete that includes the key.
+func deletes(op *pb.RequestOp, key []byte) bool {
+	r := op.GetRequestDeleteRange()
+	if len(r.GetRangeEnd()) == 0 {
+		return r != nil && bytes.Equal(r.Key, key)
+	}
+	beforeEnd := string(r.RangeEnd) == "\x00" || bytes.Compare(key, r.RangeEnd) < 0
+	return bytes.Compare(key, r.Key) >= 0 && beforeEnd
 }
 
 // frequency is how often a field is set, in percent. The default is 15.

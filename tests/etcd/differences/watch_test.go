@@ -1,6 +1,7 @@
 package differences
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -183,12 +184,31 @@ func (all messages) fields(s *server) (fields []string) {
 		if !slices.IsSortedFunc(events, byRevision) {
 			fields = append(fields, name+" has events in the wrong order")
 		}
-		slices.SortFunc(events, func(a, b *mvccpb.Event) int {
+		slices.SortStableFunc(events, func(a, b *mvccpb.Event) int {
 			return cmp.Or(byRevision(a, b), strings.Compare(string(a.Kv.Key), string(b.Kv.Key)))
 		})
-		for i, e := range events {
+		for i, e := range netEffect(events) {
 			fields = append(fields, s.messageFields(fmt.Sprintf("%s.event[%d]", name, i), e)...)
 		}
 	}
 	return fields
+}
+
+// netEffect reduces the events of each key at each revision to the last one, or to none if the key exists neither
+// before nor after that revision. This is an accepted difference: etcd has an event for each put and each delete of a
+// transaction, whereas Pontoon has at most one per key. The events must be sorted by revision and key.
+func netEffect(events []*mvccpb.Event) (net []*mvccpb.Event) {
+	for len(events) > 0 {
+		first := events[0]
+		last := first
+		for len(events) > 0 && events[0].Kv.ModRevision == first.Kv.ModRevision && bytes.Equal(events[0].Kv.Key, first.Kv.Key) {
+			last = events[0]
+			events = events[1:]
+		}
+		isTransient := first.Kv.Version == 1 && last.Type == mvccpb.Event_DELETE
+		if !isTransient {
+			net = append(net, last)
+		}
+	}
+	return net
 }

@@ -30,7 +30,7 @@ const changes = {
     const text = 'The new member receives the data first, and votes once it has caught up.';
     if (!(await ask('Add a member', [el('p', {}, text), field('Peer URL', url)], 'Add'))) return;
     const all = (await get('/v1/members')).members,
-      added = await (await send('POST', '/v1/members', {peer_url: url.value})).json(),
+      added = await get('/v1/members', {method: 'POST', body: JSON.stringify({peer_url: url.value})}),
       cluster = [...all, added].map(member => `${member.id}=${member.peer_urls[0]}`).join(),
       flags = `--id ${added.id} --join --cluster ${cluster}`,
       next = 'Start its process with these flags. For all other flags, use the values of the other members.';
@@ -48,7 +48,7 @@ const changes = {
       'Transfer',
       up.filter(member => member.id !== leader),
     );
-    if (to) await send('POST', '/v1/leader', {to});
+    if (to) await call('/v1/leader', {method: 'POST', body: `{"to":${to}}`}); // a number, with all its digits
   },
   async remove() {
     const {voters, up} = summarise(),
@@ -100,10 +100,11 @@ for (const button of $('changes').querySelectorAll('button'))
 
 const send = (method, path, body) => call(path, {method, body: body && JSON.stringify(body)});
 
+// askMember returns the ID of the selected member as a string, unless the user cancels.
 async function askMember(question, text, action, choice) {
   const impossible = 'Not possible now: too few voters are up. Start the members that are down first.';
   if (!choice.length) return ask(question, [el('p', {}, impossible)]);
   const names = choice.map(({id}) => el('option', {value: id}, `Member ${id}, ${addresses.get(id)}`));
   const select = el('select', {id: 'which', required: true}, el('option', {value: ''}, 'Select a member'), ...names);
-  return (await ask(question, [el('p', {}, text), field('Member', select)], action)) && +select.value;
+  return (await ask(question, [el('p', {}, text), field('Member', select)], action)) && select.value;
 }

@@ -1,6 +1,6 @@
 // The cluster view: its state, the effect of one more failure, and the members with their logs on a common scale.
 
-import {$, duration, el, home, number, setText, size} from './lib.js';
+import {$, duration, el, home, isLongID, number, setText, size} from './lib.js';
 import {addresses, clients, isUp, members, summarise, verdict, views} from './members.js';
 import {drawStrips} from './charts.js';
 import {drawElection} from './election.js';
@@ -59,7 +59,11 @@ function newRow(id) {
   const row = el(
     'tr',
     {},
-    el('th', {scope: 'row'}, el('div', {}, el('b', {}, id), el('span', {}, el('span'), el('small')))),
+    el(
+      'th',
+      {scope: 'row', className: isLongID(id) ? 'long-id' : ''},
+      el('div', {}, el('b', {}, id), el('span', {}, el('span'), el('small'))),
+    ),
     el('td', {className: 'log'}),
     ...Array.from({length: 5}, () => el('td')),
   );

@@ -1,6 +1,6 @@
 // Elections. The status of a member includes its last vote, so elections between two polls are shown, too.
 
-import {$, duration, el, home, setText} from './lib.js';
+import {$, byID, duration, el, home, isLongID, setText} from './lib.js';
 import {isUp, summarise, views} from './members.js';
 
 // The last election: {since, until, former, first, ballots, lines}. until is 0 while there is no leader.
@@ -24,7 +24,7 @@ export function watchElection() {
 // recall returns the latest election according to the members, which keep their votes. So this page can also show an
 // election that took place before it was opened.
 function recall(leader, term, statuses) {
-  const voted = statuses.filter(status => status.term === term && status.vote).sort((a, b) => a.id - b.id),
+  const voted = statuses.filter(status => status.term === term && status.vote).sort(byID),
     votes = new Map(voted.map(({id, vote}) => [id, vote])),
     since = Date.parse(statuses.find(status => status.id === leader)?.leader_since || home.status.leader_since);
   return {until: since || 1, leader, term, ballots: new Map(votes.size ? [[term, votes]] : []), lines: []};
@@ -79,13 +79,16 @@ function headline() {
     : `The last election: member ${leader} became the leader in term ${term}${ago}`;
 }
 
+// mark returns the text in the box for a member's vote.
+const mark = id => (isLongID(id) ? '✓' : id);
+
 function ballot(term, votes, {voters, quorum}) {
   // a box for each vote, and a line that marks the majority
   const rows = [...new Set(votes.values())].map(candidate => {
     const given = [...votes].filter(([, choice]) => choice === candidate).map(([id]) => id);
     // The quorum may have changed since the election, but a leader had the majority of that time.
     const won = given.length >= quorum || (term === election.term && candidate === election.leader);
-    const boxes = voters.map((_, i) => el('span', {className: given[i] ? 'full' : ''}, given[i] || ''));
+    const boxes = voters.map((_, i) => el('span', {className: given[i] ? 'full' : ''}, mark(given[i] || '')));
     boxes.splice(quorum, 0, el('i'));
     return el(
       'p',

@@ -52,7 +52,7 @@ const format = (time, options) => new Date(time).toLocaleString('en', options);
 function describeUndo(statuses, backups) {
   const [current] = statuses.filter(status => !status.diverged).sort((a, b) => b.applied_index - a.applied_index);
   const since = current?.history?.since;
-  let text = 'the history is empty';
+  let text = 'no change has a recorded time yet';
   if (since) {
     const when = format(since, {weekday: 'short', hour: '2-digit', minute: '2-digit', hourCycle: 'h23'});
     text = `every change since ${when} (${duration(secondsSince(since))})`;

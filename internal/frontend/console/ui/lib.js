@@ -114,7 +114,20 @@ export async function call(path, {url = home.url, ...options} = {}) {
   throw Object.assign(new Error(message), problem, {status: answer.status});
 }
 
-export const get = async (path, options) => (await call(path, options)).json().catch(silent);
+export const get = async (path, options) => (await call(path, options)).text().then(parse).catch(silent);
+
+// parse is JSON.parse with exact member IDs. They have up to 64 bits, but a number has only 53, so longer IDs become
+// strings. The pattern cannot match inside a string, where quotes are escaped.
+function parse(json) {
+  const quoteIfLong = (field, name, id) => (Number.isSafeInteger(+id) ? field : `${name}"${id}"`);
+  return JSON.parse(json.replace(/("(?:id|leader|vote)":\s*)(\d+)/g, quoteIfLong));
+}
+
+// byID orders members or their statuses.
+export const byID = (a, b) => Number(BigInt(a.id) - BigInt(b.id));
+
+// isLongID reports whether a member ID needs more space than a digit or two, as the IDs from etcd do.
+export const isLongID = id => String(id).length > 2;
 
 // explain returns the reason for a failed request, and what to do about it, as the end of a sentence.
 export const explain = error => (error.hint ? `${error.message}; ${error.hint}.` : `${error.message}.`);

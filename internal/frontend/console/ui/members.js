@@ -1,6 +1,6 @@
 // What this page knows about the members. The member that serves it queries the others (GET /v1/status?member=2).
 
-import {call, get, home, inWords} from './lib.js';
+import {byID, call, get, home, inWords} from './lib.js';
 
 export const views = new Map(); // member ID → {status, at, again}: its last status, when it arrived, and when to retry
 export const clients = new Map(); // member ID → its client URL, if known
@@ -56,7 +56,7 @@ export const members = () =>
     : [
         ...home.status.peers,
         {id: home.id, role: home.status.role === 'learner' ? 'learner' : 'voter', active: true},
-      ].sort((a, b) => a.id - b.id);
+      ].sort(byID);
 export const isUp = id =>
   members().some(member => member.id === id && member.active) || Date.now() - views.get(id)?.at < 2500;
 

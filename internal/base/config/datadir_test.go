@@ -1,0 +1,37 @@
+package config
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// A member must find its data under either name, or refuse to start. It must never start empty next to its data.
+func TestDataDirLayouts(t *testing.T) {
+	withFile := func(name string) string {
+		dir := t.TempDir()
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return dir
+	}
+
+	dir := withFile("member/pontoon/starts")
+	for _, args := range [][]string{{"--data-dir", dir}, {"etcd", "--data-dir", dir}} {
+		c, err := Parse(args, nil)
+		if err != nil || c.DataDir != filepath.Join(dir, "member", "pontoon") || c.FlagDataDir() != dir {
+			t.Errorf("%q: the data is in %s: %v", args, c.DataDir, err)
+		}
+	}
+
+	dir = withFile("format")
+	if c, err := Parse([]string{"--data-dir", dir}, nil); err != nil || c.DataDir != dir || c.EtcdDir != "" {
+		t.Errorf("with Pontoon's flags, the data is in %s: %v", c.DataDir, err)
+	}
+	_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
+	wantUsageError(t, "etcd's settings", err, "move them to")
+}

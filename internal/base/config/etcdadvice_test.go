@@ -1,0 +1,68 @@
+package config
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/spf13/pflag"
+)
+
+func TestEtcdAdvice(t *testing.T) {
+	for message, want := range map[string]string{
+		"start it with --replace and an empty --data-dir":  "start it with PONTOON_REPLACE=true and an empty --data-dir",
+		"with --replace (or PONTOON_REPLACE=true) while":   "with PONTOON_REPLACE=true while",
+		"pontoon: check --id and --cluster-token":          "pontoon: check --name and --initial-cluster-token",
+		`{"msg":"--cluster is wrong (--disk-reserve)"}`:    `{"msg":"--initial-cluster is wrong (PONTOON_DISK_RESERVE)"}`,
+		"run pontoon members add --id 4 URL; fix --ca":     "run pontoon members add --id 4 URL; fix --trusted-ca-file",
+		"(etcdctl endpoint status --cluster) or --moved":   "(etcdctl endpoint status --cluster) or PONTOON_MOVED=true",
+		"/data/a--id is locked; see --log-level, --prefix": "/data/a--id is locked; see --log-level, --prefix",
+	} {
+		if got := EtcdAdvice(message); got != want {
+			t.Errorf("got  %s\nwant %s", got, want)
+		}
+	}
+}
+
+func TestEtcdAdviceForEveryFlag(t *testing.T) {
+	new(Default()).flagSet().VisitAll(func(f *pflag.Flag) {
+		advice := EtcdAdvice("--" + f.Name)
+		name, _, _ := strings.Cut(advice, "=")
+		setting, _ := findEtcdSetting(strings.TrimPrefix(name, "--"))
+		works := name == Variable(f.Name) || setting.treatment == honored || setting.treatment == firstStart
+		if !works || EtcdAdvice(advice) != advice {
+			t.Errorf("--%s becomes %s, and then %s", f.Name, advice, EtcdAdvice(advice))
+		}
+	})
+}
+
+// An error about the operator's own flag must repeat it, even if it is one of Pontoon's.
+func TestEtcdAdviceInUsageErrors(t *testing.T) {
+	_, err := parseAsEtcd("--replace")
+	wantUsageError(t, "--replace", err, "unknown flag --replace")
+	_, err = parseAsEtcd("", "PONTOON_BUMP_REVISION=1")
+	wantUsageError(t, "PONTOON_BUMP_REVISION", err, "PONTOON_BUMP_REVISION requires PONTOON_INITIAL_DATA")
+}
+
+// An entry in etcdWordings silently stops matching if its message is rephrased.
+func TestEtcdWordingsMatchMessages(t *testing.T) {
+	var source strings.Builder
+	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.Contains(path, "etcdadvice") {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		source.Write(text)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, wording := range etcdWordings {
+		if !strings.Contains(source.String(), wording.pontoon) {
+			t.Errorf("no message contains %q", wording.pontoon)
+		}
+	}
+}

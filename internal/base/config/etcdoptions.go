@@ -1,0 +1,167 @@
+package config
+
+import (
+	"cmp"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
+	"golang.org/x/crypto/bcrypt"
+)
+
+// This file translates the etcd settings for which Pontoon has no flag.
+
+// number returns the value of a numeric setting, or zero if it is empty and has no default. A value greater than the
+// argument most cannot be honored.
+func (s etcdSettings) number(name string, most uint64) (uint64, error) {
+	n, err := strconv.ParseUint(cmp.Or(s.value(name), "0"), 0, 64)
+	if err != nil {
+		return 0, fmt.Errorf("--%s must be a number between 0 and %d, not %q", name, most, s[name])
+	}
+	if n > most {
+		return 0, fmt.Errorf("cannot honor --%s=%d; lower it to %d or less", name, n, most)
+	}
+	return n, nil
+}
+
+// tlsOptions translates the restrictions on TLS. Peers always use TLS 1.3, which satisfies all of them except a lower
+// maximum version.
+func (s etcdSettings) tlsOptions(c *Config) (err error) {
+	c.MinTLS, err = tlsutil.GetTLSVersion(s["tls-min-version"])
+	if err != nil {
+		return fmt.Errorf("--tls-min-version: %w", err)
+	}
+	c.MaxTLS, err = tlsutil.GetTLSVersion(s["tls-max-version"])
+	if err != nil {
+		return fmt.Errorf("--tls-max-version: %w", err)
+	}
+	if c.MaxTLS != 0 && c.MaxTLS < c.MinTLS {
+		return errors.New("--tls-max-version must not be lower than --tls-min-version")
+	}
+	if c.MaxTLS == tls.VersionTLS12 && s["peer-cert-file"] != "" {
+		return errors.New("cannot honor --tls-max-version=TLS1.2, because peers always use TLS 1.3; remove it")
+	}
+
+	names := splitList(s["cipher-suites"])
+	if len(names) == 0 || c.MinTLS == tls.VersionTLS13 { // the cipher suites of TLS 1.3 are not configurable
+		return nil
+	}
+	c.CipherSuites, err = tlsutil.GetCipherSuites(names)
+	if err != nil {
+		return fmt.Errorf("--cipher-suites: %w", err)
+	}
+	return nil
+}
+
+// accessOptions checks the settings for passwords, logins and cross-origin requests. They change nothing in Pontoon, so
+// only values that ask for what it always does are accepted.
+func (s etcdSettings) accessOptions(c *Config) error {
+	// A higher cost would not slow down an attacker, who can brute-force the PBKDF2 hash of the same password.
+	if _, err := s.number("bcrypt-cost", uint64(bcrypt.DefaultCost)); err != nil {
+		return err
+	}
+	if s["cors"] != "" {
+		c.Warnings = append(c.Warnings, "cross-origin requests are rejected, even from the origins in --cors")
+	}
+	return s.authToken(c)
+}
+
+// authToken checks --auth-token. Operators choose JWTs to make a login valid on all members and across restarts.
+// Pontoon's tokens have both properties, and clients do not look inside a token.
+func (s etcdSettings) authToken(c *Config) error {
+	kind, options, _ := strings.Cut(s.value("auth-token"), ",")
+	isPrivateKey := func(option string) bool { return strings.HasPrefix(option, "priv-key=") && option != "priv-key=" }
+	switch {
+	case kind == "simple":
+		return nil
+	case kind != "jwt":
+		return fmt.Errorf("--auth-token must start with simple or jwt, not %q", kind)
+	case !slices.ContainsFunc(splitList(options), isPrivateKey):
+		return errors.New("cannot honor --auth-token=jwt without priv-key, because tokens that another service issues " +
+			"are not accepted; remove it, and let the clients use passwords or certificates")
+	}
+	c.Warnings = append(c.Warnings, "--auth-token: logins return tokens that all members accept, but that are not JWTs "+
+		"and do not expire; to end a user's logins, change the password")
+	return nil
+}
+
+// EtcdLimits are the etcd API limits that etcd's settings can change. Zero selects the default.
+type EtcdLimits struct {
+	RequestBytes int // size of a request
+	TxnOps       int // comparisons of a transaction, and operations in each branch
+	Streams      int // concurrent calls on a connection
+}
+
+// requestLimits translates the limits on requests.
+func (s etcdSettings) requestLimits(c *Config) error {
+	requestBytes, err := s.number("max-request-bytes", maxValueLimit)
+	if err != nil {
+		return err
+	}
+	txnOps, err := s.number("max-txn-ops", maxTxnOpsLimit)
+	if err != nil {
+		return err
+	}
+	streams, err := s.number("max-concurrent-streams", math.MaxUint32)
+	if err != nil {
+		return err
+	}
+
+	c.EtcdLimits = EtcdLimits{
+		RequestBytes: int(requestBytes),
+		TxnOps:       int(txnOps),
+		Streams:      int(min(streams, math.MaxInt32)),
+	}
+	if requestBytes > 0 { // the client URLs also serve the HTTP API
+		c.MaxValueBytes = int64(requestBytes)
+	}
+	return nil
+}
+
+// The items of Config.LogOutputs that are not paths.
+const (
+	Stderr = "stderr"
+	Stdout = "stdout"
+)
+
+// LogRotation says when a log file is replaced with a new one, and what happens to the old files. It has the fields of
+// etcd's --log-rotation-config-json.
+type LogRotation struct {
+	MaxSize    int  // of a file, in MiB; zero selects 100
+	MaxAge     int  // of old files, in days; zero means no limit
+	MaxBackups int  // number of old files; zero means no limit
+	LocalTime  bool // old files are named with the local time instead of UTC
+	Compress   bool // old files are compressed with gzip
+}
+
+// logOutputs translates the settings that say where the log is written.
+func (s etcdSettings) logOutputs(c *Config) error {
+	var outputs []string
+	for output := range strings.SplitSeq(cmp.Or(s["log-outputs"], s["log-output"]), ",") { // paths may contain spaces
+		output = strings.TrimPrefix(strings.TrimSpace(output), "file://")
+		if output == "default" || output == "systemd/journal" { // systemd connects standard error to the journal
+			output = Stderr
+		}
+		if output != "" && !slices.Contains(outputs, output) {
+			outputs = append(outputs, output)
+		}
+	}
+	if len(outputs) > 0 {
+		c.LogOutputs = outputs
+	}
+
+	if !s.isSet("enable-log-rotation") {
+		return nil
+	}
+	c.LogRotation = &LogRotation{}
+	if err := json.Unmarshal([]byte(cmp.Or(s["log-rotation-config-json"], "{}")), c.LogRotation); err != nil {
+		return fmt.Errorf("--log-rotation-config-json: %w", err)
+	}
+	return nil
+}

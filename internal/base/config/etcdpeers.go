@@ -1,0 +1,142 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"pontoon/internal/base/membership"
+)
+
+// etcd's settings describe the cluster only for a member's first start. Afterward, they are often outdated or even
+// invalid, so Parse does not interpret them. A member that has data takes its ID, its peer URL and its peers from its
+// data directory, and needs only --listen-peer-urls and its certificate.
+
+// peerPorts translates the ports for peers, and the certificate for them.
+func (s etcdSettings) peerPorts(c *Config, flags map[string]string) error {
+	urls, err := s.urls("listen-peer-urls")
+	if err != nil {
+		return err
+	}
+	flags["listen-peer"] = strings.Join(urls, ",")
+
+	files := Certificate{Cert: s["peer-cert-file"], Key: s["peer-key-file"], CA: s["peer-trusted-ca-file"]}
+	if slices.ContainsFunc(urls, isHTTPS) && files.CA == "" {
+		return errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other")
+	}
+	// A member without an https port still needs the certificate to call the peers that have one.
+	if files.isComplete() {
+		flags["peer-cert"] = files.Cert
+		flags["peer-key"] = files.Key
+		flags["peer-ca"] = files.CA
+	}
+	return s.certificate(c, flags, "peer-", urls)
+}
+
+// postponeFirstStart gives ID and Cluster provisional values, which package join replaces. With --moved, the operator
+// has confirmed that the settings are current, so they apply immediately.
+func (c *Config) postponeFirstStart() error {
+	c.wantsTLS = false
+	if c.Moved {
+		return c.ApplyFirstStart()
+	}
+	c.ID = 1
+	c.Cluster = []membership.ClusterEntry{{ID: c.ID, URL: splitList(c.ListenPeer)[0]}}
+	c.Join = false
+	return nil
+}
+
+// ApplyFirstStart sets ID, Cluster, HasPeerURL and Join from etcd's settings for the first start. It requires AsEtcd.
+// The error wraps ErrUsage.
+//
+// A member's ID in a new cluster is its position among the sorted names. Package join looks up the IDs in an existing
+// cluster.
+func (c *Config) ApplyFirstStart() error {
+	if err := c.firstStart.cluster(c); err != nil {
+		return etcdUsageError(err)
+	}
+	return nil
+}
+
+// cluster implements ApplyFirstStart.
+func (s etcdSettings) cluster(c *Config) error {
+	for _, name := range []string{"discovery", "discovery-srv", "discovery-endpoints", "discovery-token"} {
+		if s.isSet(name) {
+			return fmt.Errorf("cannot honor --%s: this member has no data yet, and discovery is not supported; "+
+				"list the members in --initial-cluster instead", name)
+		}
+	}
+	state := s.value("initial-cluster-state")
+	if state != "new" && state != "existing" {
+		return fmt.Errorf("--initial-cluster-state must be new or existing, not %q", state)
+	}
+	members, self, err := s.initialMembers(c.Name)
+	if err != nil {
+		return err
+	}
+
+	c.ID = self.ID
+	c.Cluster = members
+	c.HasPeerURL = s["initial-advertise-peer-urls"] != "" || s["initial-cluster"] != ""
+	c.Join = state == "existing"
+
+	needsPort := len(members) > 1 || isHTTPS(self.URL)
+	if needsPort && !c.ListensWithSchemeOf(self.URL) {
+		scheme, _, _ := strings.Cut(self.URL, ":")
+		return fmt.Errorf("--listen-peer-urls must have an %s URL, because the peer URL is %s", scheme, self.URL)
+	}
+	return nil
+}
+
+// initialMembers returns the members in --initial-cluster, and the entry of this member, which has the given name.
+func (s etcdSettings) initialMembers(name string) (all []membership.ClusterEntry, self membership.ClusterEntry, _ error) {
+	advertised, err := s.urls("initial-advertise-peer-urls")
+	if err != nil {
+		return nil, self, err
+	}
+	urls, err := parseInitialCluster(cmp.Or(s["initial-cluster"], name+"="+advertised[0]))
+	if err != nil {
+		return nil, self, fmt.Errorf("--initial-cluster: %w", err)
+	}
+
+	ownURL := cmp.Or(urls[name], advertised[0]) // the member may have been renamed
+	for i, listed := range slices.Sorted(maps.Keys(urls)) {
+		entry := membership.ClusterEntry{ID: uint64(i + 1), URL: urls[listed]}
+		all = append(all, entry)
+		if entry.URL == ownURL {
+			self = entry
+		}
+	}
+	if self.ID == 0 {
+		return nil, self, fmt.Errorf("--initial-cluster does not contain this member, whose --name is %s", name)
+	}
+	return all, self, nil
+}
+
+// parseInitialCluster returns the peer URLs by member name. A member with several URLs is listed once for each, and
+// gets the first.
+func parseInitialCluster(list string) (map[string]string, error) {
+	urls := map[string]string{}
+	owners := map[string]string{} // names by address
+	for _, entry := range splitList(list) {
+		name, text, _ := strings.Cut(entry, "=")
+		url, err := membership.ParseURL(text)
+		if err != nil {
+			return nil, fmt.Errorf("%q is not NAME=URL: %w", entry, err)
+		}
+		if urls[name] != "" {
+			continue
+		}
+		address := membership.Address(url)
+		if owner, taken := owners[address]; taken {
+			return nil, fmt.Errorf("%s and %s both have the address %s; give each member its own address",
+				owner, name, address)
+		}
+		urls[name] = url
+		owners[address] = name
+	}
+	return urls, nil
+}

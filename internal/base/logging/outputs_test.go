@@ -1,0 +1,63 @@
+package logging
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+)
+
+// Each file keeps its earlier lines, and gets all new ones after they were reworded.
+func TestOutputs(t *testing.T) {
+	paths := []string{filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "new")}
+	if err := os.WriteFile(paths[0], []byte("earlier\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := OpenOutputs(paths, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := New(out, "auto", zap.InfoLevel, 1)
+	log.Reword(strings.NewReplacer("before", "after").Replace)
+	log.With(zap.String("hint", "before")).Info("before")
+	log.Last("before")
+	if err := log.Sync(); err != nil {
+		t.Fatal(err)
+	}
+
+	for i, start := range []string{"earlier\n{", "{"} {
+		text, err := os.ReadFile(paths[i])
+		if err != nil || !strings.HasPrefix(string(text), start) || strings.Count(string(text), "after") != 3 {
+			t.Errorf("%s has %q, %v", paths[i], text, err)
+		}
+	}
+}
+
+func TestOutputRotation(t *testing.T) {
+	dir := t.TempDir()
+	out, err := OpenOutputs([]string{filepath.Join(dir, "log")}, &config.LogRotation{MaxSize: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if _, err := io.WriteString(out, strings.Repeat("x", 600<<10)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 2 {
+		t.Errorf("%v, %v", files, err)
+	}
+}
+
+func TestOutputCannotBeOpened(t *testing.T) {
+	for _, rotation := range []*config.LogRotation{nil, {}} {
+		if _, err := OpenOutputs([]string{filepath.Join(os.DevNull, "log")}, rotation); err == nil {
+			t.Errorf("no error with rotation %v", rotation)
+		}
+	}
+}

@@ -1,0 +1,249 @@
+package swap
+
+import (
+	"context"
+	"flag"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
+)
+
+var seedFlag = flag.Uint64("seed", rand.Uint64(), "`seed` for the moments at which TestCrashes kills Pontoon")
+
+// waitingForMajority is what a swapped member logs while etcd still has a majority.
+const waitingForMajority = "waiting until a majority of etcd's voters run Pontoon"
+
+// swapMinority swaps a member that does not complete a majority, and checks that etcd continues without it.
+func (w *writers) swapMinority(m *member) {
+	w.Helper()
+	m.swap()
+	m.waitForLog(waitingForMajority)
+	w.waitForProgress()
+	if m.ready() {
+		w.Fatalf("%s is ready, although a majority runs etcd", m.name)
+	}
+}
+
+// swapAll swaps three voters, one at a time.
+func (w *writers) swapAll() {
+	w.Helper()
+	w.swapMinority(w.members[0])
+	for _, m := range w.members[1:3] {
+		m.swap()
+		m.waitReady()
+		w.waitForProgress()
+	}
+}
+
+func (c *cluster) checkRoster(want []string) {
+	c.Helper()
+	if got := c.members[0].roster(); !slices.Equal(got, want) {
+		c.Errorf("the members are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+// The learner is swapped first, and must not count toward a majority. Members keep their IDs, a lease keeps its key,
+// and a watch continues.
+func TestRollingSwap(t *testing.T) {
+	c := newCluster(t)
+	c.usePeerTLS()
+	c.create(3)
+	learner := c.addLearner(c.etcd)
+	roster := c.members[0].roster()
+	client := c.members[1].client
+	lease, err := client.Grant(t.Context(), 600)
+	harness.Must(t, err)
+	leased, err := client.Put(t.Context(), "leased", "", clientv3.WithLease(lease.ID))
+	harness.Must(t, err)
+	watch := client.Watch(t.Context(), writePrefix, clientv3.WithPrefix())
+
+	w := c.write()
+	w.swapMinority(learner)
+	w.swapAll()
+	learner.waitForClients()
+	c.checkRoster(roster)
+	c.promote(learner)
+	w.finish(c.members...)
+	w.logPause()
+
+	checkWatch(t, watch, leased.Header.Revision, len(c.members[1].revisions()))
+	ttl, err := client.TimeToLive(t.Context(), lease.ID, clientv3.WithAttachedKeys())
+	if err != nil || ttl.GrantedTTL != lease.TTL || len(ttl.Keys) != 1 {
+		t.Errorf("the lease is %+v, %v; want a TTL of %d and one key", ttl, err, lease.TTL)
+	}
+}
+
+// checkWatch checks that a watch returns the n revisions that follow a revision, in order.
+func checkWatch(t *testing.T, watch clientv3.WatchChan, after int64, n int) {
+	t.Helper()
+	for last := after + int64(n); after < last; {
+		select {
+		case resp, open := <-watch:
+			if !open || resp.Err() != nil {
+				t.Fatalf("the watch has ended after revision %d: %v", after, resp.Err())
+			}
+			for _, e := range resp.Events {
+				if e.Kv.ModRevision != after+1 {
+					t.Fatalf("the watch returned revision %d after %d", e.Kv.ModRevision, after)
+				}
+				after++
+			}
+		case <-time.After(poll.Timeout):
+			t.Fatalf("the watch returned nothing after revision %d", after)
+		}
+	}
+}
+
+// The cluster grows as kubeadm's does. In etcd 3.5.15, its database then shows the promoted members as learners, so the
+// first member seems to be a majority.
+func TestGrownCluster(t *testing.T) {
+	c := newCluster(t)
+	c.bootstrap(1)
+	for range 2 {
+		c.promote(c.addLearner(c.firstEtcd))
+	}
+	roster := c.members[0].roster()
+	c.restart()
+
+	w := c.write()
+	w.swapAll()
+	w.finish(c.members...)
+	w.logPause()
+	c.checkRoster(roster)
+}
+
+// After a crash, the most recent writes are only in etcd's log.
+func TestAllKilled(t *testing.T) {
+	for name, flags := range map[string][]string{"without snapshots": nil, "with snapshots": {"--snapshot-count=70"}} {
+		t.Run(name, func(t *testing.T) {
+			c := startEtcd(t, flags...)
+			w := c.write()
+			w.waitForProgress()
+			killAll(c.members...)
+			start(c.pontoon, c.members...)
+			w.finish(c.members...)
+		})
+	}
+}
+
+// Two of three voters are enough, even if one of them is outdated. The dead voter accepts no writes if it returns with
+// etcd, and can be swapped later.
+func TestDeadVoter(t *testing.T) {
+	c := startEtcd(t)
+	outdated, current, dead := c.members[0], c.members[1], c.members[2]
+	if c.idOf(outdated) < c.idOf(current) { // the outdated member must not lose just because of its ID
+		outdated, current = current, outdated
+	}
+	w := c.write()
+	outdated.Kill()
+	w.waitForProgress()
+	killAll(current, dead)
+	start(c.pontoon, outdated, current)
+	w.waitForProgress()
+	w.check(outdated, current)
+
+	if !dead.tryEtcd() {
+		t.Fatal("etcd does not start on a member that has not been swapped")
+	}
+	current.waitForLog("a member still runs etcd, and cannot serve its clients")
+	w.waitForProgress()
+	if dead.ready() {
+		t.Fatal("etcd is ready, although a majority runs Pontoon")
+	}
+	dead.Kill()
+	start(c.pontoon, dead)
+	w.finish(c.members...)
+}
+
+// A voter that never returns can be removed and replaced.
+func TestReplaceDeadVoter(t *testing.T) {
+	c := startEtcd(t)
+	w := c.write()
+	dead := c.idOf(c.members[2])
+	killAll(c.members...)
+	c.members = c.members[:2]
+	start(c.pontoon, c.members...)
+	c.retry("remove the dead voter", func(ctx context.Context) error {
+		_, err := c.members[0].client.MemberRemove(ctx, dead)
+		return err
+	})
+	c.promote(c.addLearner(c.pontoon))
+	w.finish(c.members...)
+}
+
+// tryEtcd starts etcd, and reports whether it has accepted the data directory. Otherwise it has exited.
+func (m *member) tryEtcd() bool {
+	m.cluster.Helper()
+	m.launch(m.cluster.etcd)
+	poll.Until(m.cluster, "etcd to start or to exit", func() bool { return !m.Running() || get(m.peerURL+"/version") != "" })
+	return m.Running()
+}
+
+// Pontoon is killed after increasing delays on each member, until it has had enough time for its part of the swap.
+// After each crash, the test starts etcd, which must refuse to start, or serve without losing a write.
+func TestCrashes(t *testing.T) {
+	c := startEtcd(t)
+	t.Log("-seed=", *seedFlag)
+	random := rand.New(rand.NewPCG(*seedFlag, 0))
+	w := c.write()
+	for i, m := range c.members {
+		m.Kill()
+		done := false
+		for delay := 10 * time.Millisecond; !done; delay += time.Duration(random.Int64N(int64(delay))) {
+			m.launch(c.pontoon)
+			<-time.After(delay)
+			done = m.ready() || (i == 0 && strings.Contains(m.Stderr(), waitingForMajority))
+			crashed := c.members[random.IntN(i+1) : i+1] // it may include members that were swapped earlier
+			killAll(crashed...)
+
+			for _, earlier := range crashed[:len(crashed)-1] {
+				if earlier.tryEtcd() {
+					t.Fatalf("etcd has started on %s after its swap", earlier.name)
+				}
+				earlier.launch(c.pontoon)
+			}
+			accepted := m.tryEtcd()
+			t.Logf("member %d was killed after %v; etcd has started: %v", i, delay.Round(time.Millisecond), accepted)
+			if accepted && done {
+				t.Fatalf("etcd has started on %s after its swap", m.name)
+			}
+			if accepted {
+				w.waitForProgress()
+				m.Kill()
+			}
+			if delay > poll.Timeout {
+				t.Fatalf("%s does not finish its swap", m.name)
+			}
+		}
+		m.launch(c.pontoon)
+		w.waitForProgress()
+	}
+	w.finish(c.members...)
+}
+
+// Until a majority is swapped, a member can go back to etcd. That does not affect a later swap.
+func TestWayBack(t *testing.T) {
+	c := startEtcd(t)
+	first := c.members[0]
+	w := c.write()
+	w.swapMinority(first)
+	first.Stop()
+	if first.tryEtcd() {
+		t.Fatal("etcd has started, although it is locked out")
+	}
+
+	c.run("sh", "-ec", `cd "$0"; rm -r member/pontoon member/snap/db; mv member/snap/db.etcd member/snap/db`, first.dir)
+	start(c.etcd, first)
+	w.check(first)
+
+	slices.Reverse(c.members) // etcd then needs the first member for its majority
+	w.swapAll()
+	w.finish(c.members...)
+}
