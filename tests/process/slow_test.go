@@ -472,6 +472,7 @@ func TestProcessEtcdSettings(t *testing.T) {
 		"ETCD_LOG_OUTPUTS=etcd.log,stderr",
 		"ETCD_HEARTBEAT_INTERVAL=500", // a busy machine needs time for such messages
 		"ETCD_ELECTION_TIMEOUT=3000",
+		"PONTOON_REQUEST_TIMEOUT=1m",
 	}
 	all := []*etcdMember{newEtcdMember(t, "a"), newEtcdMember(t, "b")}
 	all[0].start(t, all, env...)
