@@ -99,6 +99,10 @@ func (m mirror) finish() {
 // beginMigration starts the mirror and the target, and waits until changes are being copied.
 func (w *workspace) beginMigration(from, to side) mirror {
 	w.Helper()
+	if !from.anonymous { // etcd will require authentication too, so it needs the user of the client certificate
+		w.etcdctl(from.store, "user", "add", "root", "--no-password")
+		w.etcdctl(from.store, "user", "grant-role", "root", "root")
+	}
 	m := w.startMirror(from, to)
 	to.startFrom(w.saveSnapshot(from.store))
 	m.waitForOutput("behind the source")
@@ -144,10 +148,6 @@ func TestMigrateKubernetes(t *testing.T) {
 	}
 
 	for _, to := range []side{w.newPontoon().side(), w.newEtcd(3).side()} {
-		if !from.anonymous { // etcd will require authentication too, so it needs the user of the client certificate
-			w.etcdctl(from.store, "user", "add", "root", "--no-password")
-			w.etcdctl(from.store, "user", "grant-role", "root", "root")
-		}
 		m := w.beginMigration(from, to)
 		works(8)
 		stopped := time.Now()
