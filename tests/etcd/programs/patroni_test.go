@@ -136,6 +136,9 @@ func TestPatroniMigration(t *testing.T) {
 			end(cmd, syscall.SIGTERM)
 		}
 		m.finish()
+		if to.anonymous { // etcd's JSON API does not authenticate clients by their certificates
+			p.etcdctl(to.store, "auth", "disable")
+		}
 		from = to
 		launch()
 		p.output(exec.Command("patronictl", "-c", config, "resume", "--wait"))
