@@ -80,7 +80,7 @@ type Config struct {
 
 	SnapshotEntries uint64 // maximum number of log entries between snapshots; zero means no limit
 	SnapshotBytes   int64  // log size between snapshots, or the size of the data if that is larger
-	CatchUpBytes    int64  // log kept in memory for slow followers, or 1/8 of the data size if that is larger
+	CatchUpBytes    int64  // log kept in memory for followers; package consensus adapts it to the size of the data
 	KeepSnapshots   int    // number of snapshot files to keep, with the log since the oldest one
 	MaxAppendBytes  int64  // size of the entries in one message; it has no flag, because only simulations change it
 
@@ -268,11 +268,13 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 	fs.Var(decimal[uint64]{&c.SnapshotEntries}, "snapshot-entries",
 		"take a snapshot after at most `n` log entries (default no limit)")
 	fs.Var((*byteSize)(&c.SnapshotBytes), "snapshot-bytes",
-		"log `size` between snapshots, or the size of the data if that is larger")
+		"log `size` between snapshots, or the size of the data if that is larger; "+
+			"a change counts as at least 512 bytes")
 	fs.Var(decimal[int]{&c.KeepSnapshots}, "keep-snapshots",
 		"`n` snapshot files to keep, with the log since the oldest one; at least 2")
 	fs.Var((*byteSize)(&c.CatchUpBytes), "catch-up-bytes",
-		"log `size` to keep in memory for slow followers, or 1/8 of the size of the data if that is larger")
+		"log `size` to keep in memory for followers that restart: a small store keeps less, "+
+			"and a large one keeps 1/8 of the size of its data")
 	fs.StringVar(&c.BackupDir, "backup-dir", "",
 		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every, or off "+
 			"(default backups in --data-dir)")

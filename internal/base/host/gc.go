@@ -22,7 +22,7 @@ import (
 // Go's default is a share of 1, without such a minimum: a store of 200 MB would use 400 MB, and a store of 2 MB would
 // be collected every 2 MB. See docs/decisions/runtime.md for the rationale.
 const (
-	minGrowth    = 40 << 20 // bytes
+	minGrowth    = 12 << 20 // bytes
 	shareLoading = 1.0      // nearly everything that is allocated during a start stays alive
 	shareServing = 0.25
 )

@@ -61,11 +61,17 @@ func (s *State) Checkpoint(index uint64) (sum uint64, whole bool) {
 
 // traceResult adds a result to the trace.
 func (s *State) traceResult(r *Result) {
-	var buf [128]byte // enough for the result of a put, to avoid an allocation
-	out := coder{b: buf[:0]}
-	r.code(&out)
+	out := &s.traceCoder
+	out.b = out.b[:0]
+	r.code(out)
 	s.trace = fold(s.trace, xxhash.Sum64(out.b))
+	if len(out.b) > maxReusedTrace {
+		out.b = nil
+	}
 }
+
+// maxReusedTrace is the size in bytes above which a result's buffer is not reused.
+const maxReusedTrace = 64 << 10
 
 // hashOf returns the hash of the encoding of x.
 func hashOf(x interface{ code(*coder) }) uint64 {

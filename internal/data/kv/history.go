@@ -87,7 +87,9 @@ func (h *history) remove(to int64) {
 
 // releaseTrimmed frees the memory of the events that were removed from the list.
 func (h *history) releaseTrimmed() {
-	h.events = slices.Clone(h.events)
+	// Without spare capacity, the next event would cause another copy.
+	capacity := len(h.events) + len(h.events)/3
+	h.events = append(make([]event, 0, capacity), h.events...)
 	h.trimmedSize = 0
 }
 

@@ -405,7 +405,7 @@ func TestDropHistory(t *testing.T) {
 // archivedAndListed returns a state with its older events in several blocks, and one with the same events in a list.
 func archivedAndListed(t *testing.T) (archived, listed *State) {
 	archived, listed = NewState(), NewState()
-	apply(t, archived, limitHistory(unlimited, 250))
+	apply(t, archived, limitHistory(20_000, 250)) // blocks have 500 bytes
 	for i := range 30 {
 		key, value := fmt.Sprint("k", i%2), strings.Repeat(fmt.Sprint(i), 30)
 		commands := []Command{put(key, value), then(opPut("a", value), opPut("b", "")), del(key)}

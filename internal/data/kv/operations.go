@@ -344,6 +344,17 @@ func (c *Command) Level() int { return c.operation().level }
 // such commands.
 func (c *Command) Grows() bool { return c.IdempotencyKey != nil || c.operation().grows(c) }
 
+// Changes returns the number of keys and leases that the command changed when it had this result, but at least 1. The
+// time to apply a command depends on this number more than on the command's size. An operation of a transaction counts
+// even if it changed nothing.
+func (c *Command) Changes(result *Result) int64 {
+	changes := result.Deleted + int64(len(c.Advance.Renewed))
+	if t := result.Txn; t != nil {
+		changes += max(t.Put+t.Deleted+t.Skipped, int64(len(t.Ops)))
+	}
+	return max(changes, 1)
+}
+
 // These functions fill the columns that need no operation-specific logic.
 
 func alwaysValid(Command) error                             { return nil }

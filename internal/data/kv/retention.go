@@ -43,8 +43,8 @@ func (l *HistoryLimits) validate() error {
 
 // maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
 // block must be small compared with the memory that the history may use. That memory is at least a fifth of Total and,
-// for older events, a few times Recent plus the size of the data.
-func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.Total/40, 2*l.Recent+data/2) }
+// for older events, many times Recent plus the size of the data.
+func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.Total/40, 8*l.Recent+data/2) }
 
 // Limits returns the current limits.
 func (h History) Limits() HistoryLimits { return h.limits }

@@ -1,8 +1,10 @@
 package kv
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // This file writes and reads the parts of a snapshot that contain the archive: a description of each block, then the
@@ -26,25 +28,20 @@ func (b *savedBlock) code(c *coder) {
 	number(c, &b.pages)
 }
 
-// savedBase is a base record. A record that outlives its block also exists elsewhere in the state, and the size of the
-// block does not include it. The snapshot then contains only its key, so that the two share memory again when it is
-// read.
+// savedBase is a base record. A record that outlives its block also exists elsewhere in the state: in a later block, as
+// a current entry, or in a recent event. The size of the block does not include such a shared record. The snapshot
+// omits its value here, and the reader replaces it with the complete record that follows, so that the two share memory
+// again.
+//
+// Each shared record was written by an event in its block. So they are in the order of the events, by revision and
+// key, and the reader can find them by a binary search. Looking each one up in the tree would take far longer.
 type savedBase struct {
-	place basePlace
-	bytes []byte // the record, or only its key
+	shared bool
+	bytes  []byte // the record; without its value if it is shared
 }
 
-// basePlace says where to find a base record. The numbers are part of the snapshot format.
-type basePlace uint8
-
-const (
-	baseHere    basePlace = 0 // in savedBase.bytes
-	baseCurrent basePlace = 1 // it is the current entry
-	baseLater   basePlace = 2 // it is the record before the key's first event after this block
-)
-
 func (b *savedBase) code(c *coder) {
-	number(c, &b.place)
+	c.bool(&b.shared)
 	c.bytes(&b.bytes)
 }
 
@@ -64,7 +61,7 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 		sum += saved.hash() + hashAuthors(saved.authors)
 	}
 	for i := range a.len() {
-		sum += w.writeBases(s, a.block(i))
+		sum += w.writeBases(a.block(i))
 	}
 	for i := range a.len() {
 		b := a.block(i)
@@ -78,15 +75,12 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 }
 
 // writeBases writes the base records of a block, and returns the sum of their hashes.
-func (w *snapshotWriter) writeBases(s *State, b *block) (sum uint64) {
+func (w *snapshotWriter) writeBases(b *block) (sum uint64) {
 	outlives := b.outlivingBases()
 	for i, r := range b.bases {
-		base := savedBase{place: baseHere, bytes: r.bytes()}
-		if outlives[i] {
-			base = savedBase{place: baseLater, bytes: []byte(r.key())}
-			if current, _ := s.items.Get(r); current == r {
-				base.place = baseCurrent
-			}
+		base := savedBase{shared: outlives[i], bytes: r.bytes()}
+		if base.shared {
+			base.bytes = base.bytes[:len(r)-len(r.entry().Value)]
 		}
 		w.encode(partBase, base.code)
 		sum += r.hash()
@@ -102,7 +96,8 @@ func (b *block) outlivingBases() []bool {
 		return outlives
 	}
 	for e := range b.from(0) {
-		outlives[e.key] = !e.deleted && len(e.difference) == 0
+		writesBase := !e.deleted && len(e.difference) == 0
+		outlives[e.key] = writesBase && b.bases[e.key].entry().ModRevision == e.revision
 	}
 	return outlives
 }
@@ -118,47 +113,52 @@ type archiveParts struct {
 	blocks  []savedBlock
 	bases   []record
 	pages   []page
-	missing map[string]int // by key: the index of a baseLater in bases, until its record has been found
+	shared  []sharedBase // ascending by revision and key
+	missing int          // the number of shared records that have not been found yet
 }
 
-// addBase adds the next base record. All entries of s must have been read before.
-func (p *archiveParts) addBase(s *State, saved savedBase) (err error) {
-	var r record
-	switch saved.place {
-	case baseHere:
-		r, err = readRecord(saved.bytes)
-		if err != nil {
-			return err
-		}
-		p.found(r)
-	case baseCurrent:
-		r, _ = s.items.Get(pivot(string(saved.bytes)))
-	case baseLater:
-		if p.missing == nil {
-			p.missing = map[string]int{}
-		}
-		p.missing[string(saved.bytes)] = len(p.bases)
+// sharedBase refers to an element of archiveParts.bases that was saved without its value.
+type sharedBase struct {
+	revision int64
+	index    int
+}
+
+// addBase adds the next base record.
+func (p *archiveParts) addBase(saved savedBase) error {
+	r, err := readRecord(saved.bytes)
+	if err != nil {
+		return err
 	}
-	p.bases = append(p.bases, r) // restore checks that it was found
+	if saved.shared {
+		p.shared = append(p.shared, sharedBase{revision: r.entry().ModRevision, index: len(p.bases)})
+		p.missing++
+	} else {
+		p.found(r)
+	}
+	p.bases = append(p.bases, r)
 	return nil
 }
 
-// found supplies r to the base record that is waiting for the next record of its key, if there is one.
+// found must be called with each complete record in the snapshot. If r is a shared base record, it takes its place.
 func (p *archiveParts) found(r record) {
-	if i, ok := p.missing[r.key()]; ok {
-		p.bases[i] = r
-		delete(p.missing, r.key())
+	if p.missing == 0 || r == noRecord {
+		return
+	}
+	i, ok := slices.BinarySearchFunc(p.shared, r.entry().ModRevision, func(b sharedBase, revision int64) int {
+		if b.revision != revision {
+			return cmp.Compare(b.revision, revision)
+		}
+		return strings.Compare(p.bases[b.index].key(), r.key())
+	})
+	if ok {
+		p.bases[p.shared[i].index] = r
+		p.missing--
 	}
 }
 
-// restore adds the blocks to an empty archive. recent are the events after it.
-func (p *archiveParts) restore(a *archive, recent []savedEvent) error {
-	for _, e := range recent {
-		if e.prev != noRecord {
-			p.found(e.prev)
-		}
-	}
-	if slices.Contains(p.bases, noRecord) {
+// restore adds the blocks to an empty archive.
+func (p *archiveParts) restore(a *archive) error {
+	if p.missing > 0 {
 		return fmt.Errorf("a base record is missing: %w", ErrCorrupt)
 	}
 

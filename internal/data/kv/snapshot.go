@@ -42,16 +42,16 @@ const (
 	partTotals                    // State.codeTotals
 	partWindow                    // window
 	partLease                     // lease
+	partBlock                     // savedBlock
+	partBase                      // savedBase
+	partPage                      // page
 	partEntry                     // record
 	partEvent                     // savedEvent
 	partResult                    // storedResult
 	partTombstone                 // digest
 	partToken                     // token
-	partHash                      // digest; always the last part
-	partBlock                     // savedBlock
-	partBase                      // savedBase
-	partPage                      // page
 	partMark                      // mark
+	partHash                      // digest; always the last part
 )
 
 // MaxHeaderSize is the maximum size of a snapshot's header in bytes.
@@ -182,6 +182,7 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for _, l := range s.leases.byID.Scan {
 		seen.leases.sum += w.encode(partLease, l.code)
 	}
+	seen.history.archive = archive{sum: w.writeArchive(s)}
 	s.items.Scan(func(r record) bool {
 		w.writePart(partEntry, r.bytes())
 		seen.sum += r.hash()
@@ -203,7 +204,6 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for _, t := range s.tokens.byName.Scan {
 		seen.tokens.sum += w.encode(partToken, t.code)
 	}
-	seen.history.archive = archive{sum: w.writeArchive(s)}
 	for _, m := range s.timeline.marks {
 		w.encode(partMark, m.code)
 		seen.timeline.sum += m.hash()
@@ -257,9 +257,12 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 		}
 		s.items.Load(r)
 		s.updateSums(noRecord, r)
+		b.archive.found(r)
 		return nil
 	case partEvent:
-		b.events = append(b.events, decode(in, (*savedEvent).code))
+		e := decode(in, (*savedEvent).code)
+		b.events = append(b.events, e)
+		b.archive.found(e.prev)
 	case partResult:
 		s.idempotency.add(decode(in, (*storedResult).code))
 	case partTombstone:
@@ -269,7 +272,7 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 	case partBlock:
 		b.archive.blocks = append(b.archive.blocks, decode(in, (*savedBlock).code))
 	case partBase:
-		if err := b.archive.addBase(s, decode(in, (*savedBase).code)); err != nil {
+		if err := b.archive.addBase(decode(in, (*savedBase).code)); err != nil {
 			return err
 		}
 	case partPage:
@@ -290,7 +293,7 @@ func (b *stateBuilder) finish() error {
 	if err := s.history.limits.validate(); err != nil {
 		return fmt.Errorf("%w: %w", err, ErrCorrupt)
 	}
-	if err := b.archive.restore(&s.history.archive, b.events); err != nil {
+	if err := b.archive.restore(&s.history.archive); err != nil {
 		return err
 	}
 	if err := errors.Join(s.history.archive.check(s.revision), s.linkHistory(b.events)); err != nil {
@@ -444,9 +447,9 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 		switch {
 		case err != nil:
 			return nil, err
-		case part > partMark:
+		case part > partHash:
 			return nil, in.newerOrDamaged("part", part)
-		case part < last && part != partHash:
+		case part < last:
 			return nil, fmt.Errorf("part %d after %d: %w", part, last, ErrCorrupt)
 		}
 		if err := f(part, content); err != nil {

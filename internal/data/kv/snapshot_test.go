@@ -150,7 +150,7 @@ func archivedState(t testing.TB) *State {
 // blocksState has blocks with several pages, in which keys were created, replaced, deleted and created again.
 func blocksState(t testing.TB) *State {
 	s := goldenState()
-	apply(t, s, limitHistory(unlimited, 60_000))
+	apply(t, s, limitHistory(4_800_000, 60_000)) // blocks have 120,000 bytes
 	for i := range 9 {
 		large := strings.Repeat(fmt.Sprint(i), 30_000)
 		apply(t, s, put("a", large), put("b", fmt.Sprint(i)), put(fmt.Sprint("new", i), "1"), del("b"), put("b", "again"))
@@ -442,12 +442,12 @@ func TestReadSnapshotErrors(t *testing.T) {
 		{"a header above the limit", forge(part(partHeader, make([]byte, MaxHeaderSize+1)...), hash), ErrCorrupt, true},
 		{"no hash", forge(head, totals, a, b, event1, event2), ErrCorrupt, true},
 		{"two hashes", forge(head, totals, a, b, event1, event2, hash, hash), ErrCorrupt, true},
-		{"an unknown part", forge(head, totals, a, b, part(partMark+1, 1), hash), ErrUnknownVersion, true},
+		{"an unknown part", forge(head, totals, a, b, part(partHash+1, 1), hash), ErrUnknownVersion, true},
 		{"invalid limits", snapshot(t, nil, invalidLimits), ErrCorrupt, false},
 		{"a base record that is not an entry", forge(
-			head, totals, a, b, event1, event2, part(partBase, byte(baseCurrent), 1, 'x'), hash,
+			head, totals, part(partBase, 1, 6, 1, 'x', 1, 0, 1, 0), a, b, event1, event2, hash,
 		), ErrCorrupt, false},
-		{"a page without a block", forge(head, totals, a, b, event1, event2, part(partPage, 1, 0), hash), ErrCorrupt, false},
+		{"a page without a block", forge(head, totals, part(partPage, 1, 0), a, b, event1, event2, hash), ErrCorrupt, false},
 		{"header twice", forge(head, head, totals, a, b, event1, event2, hash), ErrCorrupt, true},
 		{"events before entries", forge(head, totals, event1, event2, a, b, hash), ErrCorrupt, true},
 		{"a missing entry", forge(head, totals, a, event1, event2, hash), ErrCorrupt, false},

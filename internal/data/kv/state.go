@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/tidwall/btree"
 )
 
 // Batch is the content of one raft log entry: commands that are applied in order, and an identity
@@ -59,8 +61,10 @@ type State struct {
 
 	// The remaining fields are not replicated.
 	trace         uint64                    // digest of the results since the last checkpoint; see digest.go
+	traceCoder    coder                     // reused by traceResult
 	hadCheckpoint bool                      // whether there was a checkpoint since this state was created or read
 	lastAdvance   ClockAdvance              // only Wall and Seen are set; see LastAdvance
+	lastPath      btree.PathHint            // see getForUpdate
 	beforeDrop    func(h History, to int64) // see BeforeDrop
 }
 
@@ -174,7 +178,7 @@ func (s *State) execute(c *Command, index uint64) Result {
 // put writes a key. It creates a revision even if the value stays the same, because watchers and preconditions treat
 // every put as a change.
 func (s *State) put(c *Command, index uint64) Result {
-	old, existed := s.Get(c.Key)
+	old, existed := s.getForUpdate(c.Key)
 	if !c.If.holds(&old) {
 		return Result{Revision: s.revision, Refused: RefusedCondition, Entry: old, Existed: existed}
 	}
@@ -193,7 +197,7 @@ func (s *State) put(c *Command, index uint64) Result {
 
 // delete deletes a key. It does not create a revision if the key does not exist.
 func (s *State) delete(c *Command, _ uint64) Result {
-	old, existed := s.Get(c.Key)
+	old, existed := s.getForUpdate(c.Key)
 	if !c.If.holds(&old) {
 		return Result{Revision: s.revision, Refused: RefusedCondition, Entry: old, Existed: existed}
 	}
@@ -282,13 +286,13 @@ func (s *State) deleteSpan(span Span) int64 {
 
 // setRecord inserts or replaces the record of a key at the next revision.
 func (s *State) setRecord(next record) {
-	prev, _ := s.items.Set(next)
+	prev, _ := s.items.SetHint(next, &s.lastPath)
 	s.noteChange(prev, next)
 }
 
 // deleteKey deletes a key at the next revision. The key must exist.
 func (s *State) deleteKey(key string) {
-	prev, _ := s.items.Delete(pivot(key))
+	prev, _ := s.items.DeleteHint(pivot(key), &s.lastPath)
 	s.noteChange(prev, noRecord)
 }
 
@@ -384,6 +388,13 @@ func (s *State) Get(key string) (Entry, bool) {
 	return s.entry(r), ok
 }
 
+// getForUpdate is like Get, but remembers the key's path in the tree, so that setRecord and deleteKey need not search
+// for the key again. It counts as a write to s.
+func (s *State) getForUpdate(key string) (Entry, bool) {
+	r, ok := s.items.GetHint(pivot(key), &s.lastPath)
+	return s.entry(r), ok
+}
+
 // entry converts a record to an Entry. Records do not contain Expires, so it comes from the lease.
 func (s *State) entry(r record) Entry {
 	e := r.entry()
@@ -457,7 +468,8 @@ func (s *State) Clone() *State {
 	c.windows = slices.Clone(s.windows)
 	c.usage = s.usage.clone()
 
-	// The buffer and the hook belong to the original.
+	// The buffers and the hook belong to the original.
+	c.traceCoder = coder{}
 	c.changes = nil
 	c.beforeDrop = nil
 	return &c

@@ -220,7 +220,7 @@ func (r *txnRun) op(o *TxnOp) OpResult {
 
 func (r *txnRun) put(o *TxnOp) OpResult {
 	s := r.s
-	old, existed := s.Get(o.Key)
+	old, existed := s.getForUpdate(o.Key)
 	if existed && o.CreateOnly {
 		r.out.Skipped++
 		return OpResult{Op: o.Op, Existed: true, Skipped: true}
@@ -248,12 +248,14 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 // get stops when the gets of the transaction have returned too much together. Then txn undoes the
 // transaction.
 func (r *txnRun) get(o *TxnOp) OpResult {
-	out := OpResult{Op: o.Op, Count: r.s.items.count(o.Span)}
+	out := OpResult{Op: o.Op}
 	limit := cmp.Or(o.Limit, MaxTxnItems)
 	r.s.items.walk(o.Span, false, func(rec record) bool {
 		if len(out.Items) == limit {
+			out.Count = r.s.items.count(o.Span)
 			return false
 		}
+		out.Count++
 		e := r.s.entry(rec)
 		if o.KeysOnly {
 			e.Value = nil

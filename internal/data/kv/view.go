@@ -3,6 +3,7 @@ package kv
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 )
@@ -150,6 +151,18 @@ func (v *View) Ascend(span Span, f func(Entry) bool) {
 func (v *View) Count(span Span) int {
 	v.prepare()
 	return v.items.count(span)
+}
+
+// Range returns the results of both Count and Ascend. For a single key, it searches the tree only once.
+func (v *View) Range(span Span) (count int, entries iter.Seq[Entry]) {
+	if !span.isSingleKey() {
+		return v.Count(span), func(yield func(Entry) bool) { v.Ascend(span, yield) }
+	}
+	e, ok := v.Get(span.Start)
+	if !ok {
+		return 0, func(func(Entry) bool) {}
+	}
+	return 1, func(yield func(Entry) bool) { yield(e) }
 }
 
 // Txn executes a read-only transaction (Command.ReadOnly) with the same result as Apply. The view

@@ -28,6 +28,10 @@ const (
 	recentAge   = 10 * time.Minute // enough for clients of etcd's API that read old revisions, such as Kubernetes
 	sampleEvery = 10 * time.Second // also the interval between checks of the limits that depend on time
 
+	// recentBytes limits the newest changes, which are stored uncompressed so that watches can share them. It does not
+	// limit undo, because older changes move to the archive.
+	recentBytes = 2 << 20
+
 	minHeadroom       = 8 << 20   // space for a few large values, which watches would miss otherwise
 	unlimitedHeadroom = 256 << 20 // if the memory for the data is not limited
 )
@@ -91,10 +95,10 @@ func (r *Retention) limits(current kv.HistoryLimits) kv.HistoryLimits {
 		// Use the size of the data instead, rounded up so that the limit rarely changes. The limit never decreases,
 		// because that would drop a large delete.
 		rounded := (r.Monitor.Data()/unlimitedHeadroom + 1) * unlimitedHeadroom
-		return kv.HistoryLimits{Total: max(current.Total, rounded+unlimitedHeadroom), Recent: kv.MaxRecentBytes}
+		return kv.HistoryLimits{Total: max(current.Total, rounded+unlimitedHeadroom), Recent: recentBytes}
 	}
 	headroom := max(maxData/4, minHeadroom)
-	return kv.HistoryLimits{Total: maxData + headroom, Recent: min(headroom/8, kv.MaxRecentBytes)}
+	return kv.HistoryLimits{Total: maxData + headroom, Recent: min(headroom/8, recentBytes)}
 }
 
 // exceedsMemory returns the latest revision that must be dropped, however recent it is, to leave enough memory for

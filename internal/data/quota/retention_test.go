@@ -66,9 +66,9 @@ func (c *testCluster) has(revision int64) bool { return revision > c.state.Histo
 func TestHistoryLimits(t *testing.T) {
 	for maxData, want := range map[int64]kv.HistoryLimits{
 		1 << 20:   {Total: 9 << 20, Recent: 1 << 20},
-		128 << 20: {Total: 160 << 20, Recent: 4 << 20},
-		4 << 30:   {Total: 5 << 30, Recent: 8 << 20},
-		0:         {Total: 512 << 20, Recent: 8 << 20},
+		128 << 20: {Total: 160 << 20, Recent: 2 << 20},
+		4 << 30:   {Total: 5 << 30, Recent: 2 << 20},
+		0:         {Total: 512 << 20, Recent: 2 << 20},
 	} {
 		c := newTestCluster(maxData)
 		if got := c.state.History().Limits(); got != want {

@@ -54,7 +54,7 @@ func (l *MemLog) Snapshot() (*raftpb.Snapshot, error) {
 
 const (
 	// TrimEvery is the number of bytes by which the log must grow before it is trimmed again.
-	TrimEvery = 4 << 20
+	TrimEvery = 1 << 20
 
 	recheckTicks = 10 // pause before the next trim, if followers needed entries that could otherwise be dropped
 )
@@ -62,6 +62,7 @@ const (
 // logNeeds determines which entries stay in memory. The last three fields are log indexes.
 type logNeeds struct {
 	Keep     int64  // bytes of the newest entries to keep in any case, for followers that lag a little or restart
+	MaxLag   int64  // bytes to keep at most for recently active followers
 	Applied  uint64 // last applied entry; raft may still return later ones in a Ready
 	Snapshot uint64 // oldest snapshot that a follower is waiting for, receiving or installing
 	Lag      uint64 // last entry that all recently active followers have
@@ -99,7 +100,7 @@ func (l *MemLog) trim(tick uint64, n logNeeds) error {
 // lastUnneeded returns the index of the last entry that can be removed, or 0. more reports whether later entries
 // could be removed if followers did not need them now.
 //
-// Entries that a recently active follower lacks are kept up to four times Keep. Entries after a snapshot that is
+// Entries that a recently active follower lacks are kept up to MaxLag bytes. Entries after a snapshot that is
 // being sent are kept up to maxHeld bytes. A follower that needs older entries gets a snapshot.
 func (n logNeeds) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, more bool) {
 	var held int64
@@ -110,7 +111,7 @@ func (n logNeeds) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, 
 			continue
 		}
 		neededAfterSnapshot := i > n.Snapshot
-		neededByFollower := i > n.Lag && held <= 4*n.Keep
+		neededByFollower := i > n.Lag && held <= n.MaxLag
 		isNeeded := neededAfterSnapshot || neededByFollower
 		if !isNeeded || held > maxHeld {
 			return i, more

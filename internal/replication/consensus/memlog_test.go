@@ -17,13 +17,13 @@ func TestTrim(t *testing.T) {
 		first uint64 // index of the first entry that is kept
 		again bool   // whether Trim is due again after recheckTicks
 	}{
-		"newest entries":                {logNeeds{2 * size, 10, noFollower, noFollower}, 9, false},
-		"entries that are not applied":  {logNeeds{2 * size, 5, noFollower, noFollower}, 6, false},
-		"entries that a follower lacks": {logNeeds{2 * size, 10, noFollower, 6}, 7, true},
-		"at most four times Keep":       {logNeeds{2 * size, 10, noFollower, 0}, 3, true},
-		"entries after a snapshot":      {logNeeds{1 * size, 10, 2, 0}, 3, true},
-		"all entries, if Keep is large": {logNeeds{10 * size, 10, noFollower, noFollower}, 1, false},
-		"all entries, if Snapshot is 0": {logNeeds{1 * size, 10, 0, noFollower}, 1, true},
+		"newest entries":                {logNeeds{2 * size, 8 * size, 10, noFollower, noFollower}, 9, false},
+		"entries that are not applied":  {logNeeds{2 * size, 8 * size, 5, noFollower, noFollower}, 6, false},
+		"entries that a follower lacks": {logNeeds{2 * size, 8 * size, 10, noFollower, 6}, 7, true},
+		"at most MaxLag":                {logNeeds{2 * size, 8 * size, 10, noFollower, 0}, 3, true},
+		"entries after a snapshot":      {logNeeds{1 * size, 4 * size, 10, 2, 0}, 3, true},
+		"all entries, if Keep is large": {logNeeds{10 * size, 40 * size, 10, noFollower, noFollower}, 1, false},
+		"all entries, if Snapshot is 0": {logNeeds{1 * size, 4 * size, 10, 0, noFollower}, 1, true},
 	} {
 		l := &MemLog{MemoryStorage: raft.NewMemoryStorage(), maxHeld: 1 << 30}
 		var ents []*raftpb.Entry
@@ -83,5 +83,26 @@ func TestSnapshotOfEarlierTermKeepsNoLog(t *testing.T) {
 	n.trimLog()
 	if first, _ := n.memLog.FirstIndex(); first <= snapshot+1 {
 		t.Errorf("the log still starts at entry %d", first)
+	}
+}
+
+// The log in memory grows with the snapshot that a follower would otherwise need.
+func TestLogFollowsTheSizeOfTheData(t *testing.T) {
+	const entryBytes = 256 << 10
+	for snapshotMiB, wantMiB := range map[int64]int{0: 2, 6: 3, 20: 4, 40: 5} {
+		n := newLeader(t)
+		n.Config.CatchUpBytes = 4 << 20
+		for range 24 {
+			n.append(t, entryBytes-1000)
+			n.follow(t, 1, 2, 3)
+			status := n.ApplyStatus.Load()
+			status.SnapshotBytes = snapshotMiB << 20
+			n.ApplyStatus.Store(status)
+		}
+		n.trimLog()
+		first, _ := n.memLog.FirstIndex()
+		if got := int(n.last()+1-first) * entryBytes; got != wantMiB<<20 {
+			t.Errorf("with %d MiB of data, the log has %d bytes, want %d MiB", snapshotMiB, got, wantMiB)
+		}
 	}
 }

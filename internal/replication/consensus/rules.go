@@ -165,9 +165,6 @@ func New(o Options, disk *storage.Loaded) (*Rules, error) {
 	r.changer = changer{core: c, tracker: r.tracker, nextLeader: r.TransferTarget}
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
 	r.snapshots = snapshots{sending: map[uint64]uint64{}, delivered: map[uint64]uint64{}}
-	if disk.State != nil {
-		r.snapshots.stateBytes = disk.State.SnapshotBytes()
-	}
 	r.own.clock.Interval = o.Config.TickInterval
 
 	if err := r.restoreLog(disk); err != nil {

@@ -13,10 +13,9 @@ const followerTicks = 50
 
 // snapshots decides how much of the log stays in memory.
 type snapshots struct {
-	sending    map[uint64]uint64 // peer -> index of the snapshot that is being sent there
-	delivered  map[uint64]uint64 // peer -> index of the last snapshot that it has received in this term
-	wanted     uint64            // tick at which a follower last waited for a snapshot
-	stateBytes int64             // size of the newest snapshot that this member has written
+	sending   map[uint64]uint64 // peer -> index of the snapshot that is being sent there
+	delivered map[uint64]uint64 // peer -> index of the last snapshot that it has received in this term
+	wanted    uint64            // tick at which a follower last waited for a snapshot
 }
 
 // snapshotInstalled is called when a snapshot from a leader has replaced the log on disk. Raft has taken its
@@ -64,11 +63,19 @@ func (r *Rules) wantSnapshot() {
 	r.RequestSnapshot()
 }
 
-// trimLog removes entries from memory that no one will need. A follower that is too far behind gets a snapshot, which
-// costs as much as all data, so entries worth an eighth of that are kept.
+// minCatchUpBytes is the size of the log that even the smallest store keeps, unless --catch-up-bytes is lower.
+const minCatchUpBytes = 2 << 20
+
+// trimLog removes entries from memory that no one will need.
+//
+// A follower that is too far behind gets a snapshot. The larger the snapshot, the more log it is worth keeping to avoid
+// that: half of the snapshot's size up to --catch-up-bytes, and an eighth of it in any case.
 func (r *Rules) trimLog() {
+	snapshotBytes := r.ApplyStatus.Load().SnapshotBytes
+	limit := max(r.Config.CatchUpBytes, snapshotBytes/8)
 	needs := logNeeds{
-		Keep:     max(r.Config.CatchUpBytes, r.snapshots.stateBytes/8),
+		Keep:     min(max(snapshotBytes/2, minCatchUpBytes), limit),
+		MaxLag:   4 * limit,
 		Applied:  r.node.BasicStatus().Applied,
 		Snapshot: noFollower,
 		Lag:      noFollower,

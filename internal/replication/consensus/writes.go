@@ -211,9 +211,9 @@ func (r *Rules) markApplied(ents []*raftpb.Entry) {
 	}
 }
 
-// RecordSnapshot records a snapshot of the state machine with the next write. Its file has the given size and is
-// durable. Saved then calls done with the oldest snapshot to keep, or with 0 to keep all. Calls must not overlap.
-func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(oldest uint64)) {
+// RecordSnapshot records a snapshot of the state machine with the next write. Its file must be durable. Saved
+// then calls done with the oldest snapshot to keep, or with 0 to keep all. Calls must not overlap.
+func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, done func(oldest uint64)) {
 	w := r.writes.next
 	snapshot := h.Raft()
 	w.Record = snapshot.Metadata
@@ -221,7 +221,6 @@ func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(
 	w.recorded = func() {
 		if w.Record != nil { // startWrite may have dropped it
 			r.status.SnapshotIndex = h.Index
-			r.snapshots.stateBytes = bytes
 			if !r.diverged() {
 				r.memLog.newest = snapshot
 			}

@@ -70,11 +70,7 @@ type FSM struct {
 	results []kv.Result       // reused
 	batch   kv.Batch          // reused
 
-	since struct { // applied since the last snapshot
-		entries uint64
-		bytes   int64
-		data    int64 // memory that the data and the history used then
-	}
+	since       sinceSnapshot
 	loaded      uint64    // last entry in the snapshot that the data was loaded from
 	writing     bool      // a snapshot is being written
 	postponed   bool      // the last snapshot did not fit on the disk, so it is still due
@@ -140,7 +136,7 @@ func (f *FSM) apply(c *Commit) error {
 			return err
 		}
 		f.since.entries++
-		f.since.bytes += max(messages.EntryBytes(e), minEntryBytes)
+		f.since.bytes += max(messages.EntryBytes(e), changeBytes)
 		f.term = e.GetTerm()
 	}
 	f.publish()
@@ -192,6 +188,10 @@ func (f *FSM) applyBatch(e *raftpb.Entry) {
 	f.Data.Lock()
 	f.results = f.Data.State.Apply(e.GetIndex(), &f.batch, f.results[:0])
 	f.Data.Unlock()
+
+	for i := range f.results {
+		f.since.changes += f.batch.Commands[i].Changes(&f.results[i])
+	}
 
 	// Comparing the data takes two more entries, which is too costly for a clock advance that deletes no keys.
 	onlyClockChanged := len(f.results) == 1 && f.batch.Commands[0].Op == kv.OpAdvanceClock && f.results[0].Deleted == 0
@@ -248,10 +248,11 @@ func (f *FSM) publish() {
 	f.Quota.SetData(state.Memory())
 	f.Quota.SetHistory(state.History().Bytes())
 	f.status = ApplyStatus{
-		Applied:     state.Applied(),
-		Clock:       f.clockState(state),
-		Consistency: f.checker.Summary(f.Config.ID),
-		LatestBatch: state.LatestBatch(f.Config.ID),
+		Applied:       state.Applied(),
+		Clock:         f.clockState(state),
+		Consistency:   f.checker.Summary(f.Config.ID),
+		SnapshotBytes: state.SnapshotBytes(),
+		LatestBatch:   state.LatestBatch(f.Config.ID),
 	}
 	f.Data.RUnlock()
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"runtime"
 	"slices"
+	"strconv"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -515,13 +516,51 @@ func TestDivergenceDuringSnapshot(t *testing.T) {
 
 // Small entries cause a snapshot only when they outweigh the last one, unless the operator has limited their number.
 func TestSnapshotsFollowTheLog(t *testing.T) {
-	for _, x := range []struct{ last, flag, want int }{{0, 0, 10}, {40 * minEntryBytes, 0, 40}, {1 << 30, 7, 7}} {
+	for _, x := range []struct{ last, flag, want int }{{0, 0, 10}, {40 * changeBytes, 0, 40}, {1 << 30, 7, 7}} {
 		f, snapshots := newTestFSM()
-		f.Config.SnapshotBytes, f.Config.SnapshotEntries = 10*minEntryBytes, f.Config.SnapshotEntries+uint64(x.flag)
+		f.Config.SnapshotBytes, f.Config.SnapshotEntries = 10*changeBytes, f.Config.SnapshotEntries+uint64(x.flag)
 		f.SnapshotEnded(Snapshot{Bytes: int64(x.last)})
 		for n := 1; n <= x.want; n++ {
 			if f.commit(t, nil); (*snapshots > 0) != (n == x.want) {
 				t.Fatalf("%+v: %d snapshots after %d entries", x, *snapshots, n)
+			}
+		}
+	}
+}
+
+// A small entry counts with all its changes, because each of them takes time to replay.
+func TestSnapshotsFollowTheChanges(t *testing.T) {
+	const keys = 10
+	var puts []kv.Command
+	var leases []int64
+	txn := &kv.Txn{}
+	for i := range keys {
+		key := strconv.Itoa(i)
+		puts = append(puts, kv.Command{Op: kv.OpPut, Key: key, Lease: 1})
+		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: key})
+		leases = append(leases, int64(i+1))
+	}
+
+	for name, commands := range map[string][]kv.Command{
+		"batch":        puts,
+		"transaction":  {{Op: kv.OpTxn, Txn: txn}},
+		"range delete": {{Op: kv.OpDeleteRange}},
+		"revocation":   {{Op: kv.OpRevoke, Lease: 1}},
+		"renewals":     {{Op: kv.OpAdvanceAndRenew, Advance: kv.ClockAdvance{Term: 1, Renewed: leases}}},
+	} {
+		for limit, want := range map[int64]int{keys: 1, keys + 1: 0} {
+			f, snapshots := newTestFSM()
+			f.Config.SnapshotBytes = limit * changeBytes
+			grant := []kv.Command{{Op: kv.OpGrant, Lease: 1, TTL: time.Hour}}
+			f.Data.State.Apply(0, &kv.Batch{Commands: append(grant, puts...)}, nil)
+
+			var encoded [][]byte
+			for _, c := range commands {
+				encoded = append(encoded, kv.AppendCommand(nil, &c))
+			}
+			f.commit(t, kv.AppendBatch(nil, 0, 0, 0, encoded...))
+			if *snapshots != want {
+				t.Errorf("%s, with a limit of %d changes: %d snapshots, want %d", name, limit, *snapshots, want)
 			}
 		}
 	}

@@ -41,19 +41,30 @@ type Snapshot struct {
 	Postponed bool // it did not fit on the disk
 }
 
-// minEntryBytes is the least that an entry counts toward the next snapshot. Replaying even the smallest entry takes
-// about as long as loading this many bytes of a snapshot.
-const minEntryBytes = 512
+// changeBytes is the size that each change counts as. Replaying even the smallest change takes about as long as loading
+// this many bytes of a snapshot, because it searches the tree.
+const changeBytes = 512
 
-// snapshotDue reports whether to write a snapshot. One is due when the log has grown by the size of the last one. So
-// snapshots cost no more than the log that they replace, and the log takes about as long to replay as a snapshot takes
-// to load. A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk is nearly
-// full, a snapshot is also due when data and history have become much smaller, because it frees space.
+// snapshotDue reports whether to write a snapshot. One is due when the log outweighs the last snapshot, either by its
+// size or by its number of changes. So the log takes about as long to replay as the snapshot takes to load.
+//
+// A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk is nearly full, a
+// snapshot is also due when data and history have become much smaller, because it frees space.
 func (f *FSM) snapshotDue() bool {
+	logWeight := max(f.since.bytes, f.since.changes*changeBytes)
+	slowReplay := logWeight >= max(f.Config.SnapshotBytes, f.snapshotted)
+	exceedsMemory := f.since.bytes >= f.Config.MaxReplay()
 	manyEntries := f.Config.SnapshotEntries > 0 && f.since.entries >= f.Config.SnapshotEntries
-	maxLogBytes := min(max(f.Config.SnapshotBytes, f.snapshotted), f.Config.MaxReplay())
 	freesSpace := f.Quota.DiskLow() && f.Quota.DataAndHistory() < f.since.data/2
-	return f.postponed || manyEntries || f.since.bytes >= maxLogBytes || freesSpace
+	return f.postponed || slowReplay || exceedsMemory || manyEntries || freesSpace
+}
+
+// sinceSnapshot describes the log that has been applied since the last snapshot. A restart would replay it.
+type sinceSnapshot struct {
+	entries uint64
+	bytes   int64 // size of the entries; each counts as at least one change
+	changes int64 // sum of kv.Command.Changes
+	data    int64 // memory that the data and the history used at the time of the snapshot
 }
 
 // Snapshot starts to write the current data to a file, unless another snapshot is being written.
@@ -74,9 +85,7 @@ func (f *FSM) Snapshot() {
 	}
 	f.writing = true
 	f.postponed = false
-	f.since.entries = 0
-	f.since.bytes = 0
-	f.since.data = state.Memory() + state.History().Bytes()
+	f.since = sinceSnapshot{data: state.Memory() + state.History().Bytes()}
 	f.StartWriter(h, state)
 }
 
@@ -169,9 +178,7 @@ func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	f.members = got.Members
 	f.term = got.Term
 	f.loaded = h.Index
-	f.since.entries = 0
-	f.since.bytes = 0
-	f.since.data = state.Memory() + state.History().Bytes()
+	f.since = sinceSnapshot{data: state.Memory() + state.History().Bytes()}
 	f.snapshotted = state.SnapshotBytes()
 	f.Proposals.SnapshotLoaded()
 	f.resetConsistency(h.Index)

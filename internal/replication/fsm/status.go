@@ -18,6 +18,8 @@ type ApplyStatus struct {
 	Clock       leaseclock.ClockState
 	Consistency consistency.Summary // the comparison of the data with that of other members
 	LatestBatch kv.BatchID          // the latest batch proposed with this member's ID
+
+	SnapshotBytes int64 // estimated size of a snapshot of the data
 }
 
 // Diverged reports whether the data is known to be wrong.

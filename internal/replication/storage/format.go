@@ -11,7 +11,7 @@ import (
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
-const format = 8
+const format = 9
 
 const formatFile = "format"
 
