@@ -530,6 +530,56 @@ func TestRenewalInMemory(t *testing.T) {
 	})
 }
 
+// Renewals wait together, both for the log and for the leader, and each gets its own result.
+func TestRenewalsInOneCall(t *testing.T) {
+	const leases = 50
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		n := c.follower()
+		for id := int64(1); id <= leases; id++ {
+			_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: id, TTL: time.Minute})
+			must(t, err)
+		}
+		c.wait("the leases to start", func() bool {
+			l, _ := n.store.data.Clone().Lease(leases)
+			return l.Deadline != 0
+		})
+
+		// The first renewal of each lease needs the log, and so does the renewal of a lease that does not exist.
+		for _, inLog := range []int{leases + 1, 1} {
+			var renewals []*frontend.Renewal
+			for id := int64(1); id <= leases+1; id++ {
+				renewals = append(renewals, &frontend.Renewal{Command: &kv.Command{Op: kv.OpKeepAlive, Lease: id}})
+			}
+			before := n.store.state.Applied.At()
+			proposed := counterValue(t, n.node.metrics.Proposals)
+			n.store.Renew(c.ctx(), renewals)
+
+			for i, r := range renewals[:leases] {
+				if r.Err != nil || r.Result.Lease == nil || r.Result.Lease.ID != int64(i+1) {
+					t.Fatalf("lease %d: %+v", i+1, r)
+				}
+			}
+			if missing := renewals[leases]; missing.Err != nil || missing.Result.Refused != kv.RefusedNoLease {
+				t.Errorf("a lease that does not exist: %+v", missing)
+			}
+			if got := counterValue(t, n.node.metrics.Proposals) - proposed; got != inLog {
+				t.Errorf("%d renewals were proposed, want %d", got, inLog)
+			}
+			if entries := n.store.state.Applied.At() - before; entries >= leases {
+				t.Errorf("%d renewals took %d log entries", leases, entries)
+			}
+		}
+	})
+}
+
+func counterValue(t *testing.T, counter prometheus.Counter) int {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(counter)
+	families, err := registry.Gather()
+	must(t, err)
+	return int(families[0].GetMetric()[0].GetCounter().GetValue())
+}
+
 // While members disagree about the data, watches receive no changes. They continue when it is confirmed.
 func TestWatchesWaitForAgreement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

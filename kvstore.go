@@ -56,32 +56,40 @@ type kvstore struct {
 // the members, committed, and applied here. Any error other than errs.CommitTimeout means that the command did not take
 // effect and never will.
 func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
-	health := s.node.health.Load()
-	if health.Outdated != nil {
-		return kv.Result{}, health.Outdated
+	if c.Op == kv.OpKeepAlive { // most renewals need no log entry
+		renewal := frontend.Renewal{Command: c}
+		s.Renew(ctx, []*frontend.Renewal{&renewal})
+		return renewal.Result, renewal.Err
 	}
+
+	becameOutdated := s.node.health.Load().BecameOutdated
 	c, err := s.prepare(ctx, c)
 	if err != nil {
 		return kv.Result{}, err
 	}
-	if result, done, err := s.keepAliveInMemory(ctx, c); done {
-		return result, err
-	}
-	p, err := s.newProposal(c)
+	p, err := s.submit(ctx, c, becameOutdated)
 	if err != nil {
 		return kv.Result{}, err
 	}
+	return s.awaitResult(ctx, p, becameOutdated)
+}
 
+// submit sends a command to the raft loop.
+func (s *kvstore) submit(ctx context.Context, c *kv.Command, becameOutdated <-chan struct{}) (*proposal.Proposal, error) {
+	p, err := s.newProposal(c)
+	if err != nil {
+		return nil, err
+	}
 	select {
 	case s.node.proposeC <- p:
-		return s.awaitResult(ctx, p, health.BecameOutdated)
+		return p, nil
 	case <-ctx.Done():
-	case <-health.BecameOutdated:
+	case <-becameOutdated:
 	case <-s.node.doneC:
 	}
 	s.node.proposals.Release(p)
 	s.node.metrics.Failed.Inc()
-	return kv.Result{}, s.notProposed()
+	return nil, s.notProposed()
 }
 
 // awaitResult waits until readCommits has applied a proposal.
@@ -143,6 +151,9 @@ func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) 
 
 // prepare returns the command to propose, or an error if it must not be executed now.
 func (s *kvstore) prepare(ctx context.Context, c *kv.Command) (*kv.Command, error) {
+	if err := s.node.health.Load().Outdated; err != nil {
+		return nil, err
+	}
 	// SnapshotIndex is ahead of Applied only while a snapshot from the leader is being loaded. Until then, there is no
 	// data to check against.
 	if err := s.waitForIndex(ctx, &s.state.Applied, s.node.status.Load().SnapshotIndex); err != nil {
@@ -171,20 +182,6 @@ func checkCommandLevel(c *kv.Command, members *membership.Table) error {
 	}
 	return fmt.Errorf("%w yet: it requires level %d, but the cluster stays at level %d until all members are upgraded",
 		errs.Unsupported, c.Level(), members.Level())
-}
-
-// keepAliveInMemory renews a lease in the leader's memory, which needs a round trip but no log entry. done is false if c
-// is not such a renewal, and has to be proposed.
-func (s *kvstore) keepAliveInMemory(ctx context.Context, c *kv.Command) (result kv.Result, done bool, err error) {
-	if _, ok := s.data.KeepAliveInMemory(c); !ok { // only reads the data
-		return kv.Result{}, false, nil
-	}
-	// This renews the lease. After an error, the leader may still have done so.
-	if err := s.node.linearize(ctx, c.Lease); err != nil {
-		return kv.Result{}, true, fmt.Errorf("%w: %w", errs.CommitTimeout, err)
-	}
-	result, done = s.data.KeepAliveInMemory(c) // the lease may have changed in the meantime
-	return result, done, nil
 }
 
 // newProposal encodes a command, if there is space for it both in the data and in proposeC.
@@ -225,6 +222,64 @@ func (s *kvstore) notProposed() error {
 		return err
 	}
 	return errs.NotProposed
+}
+
+// Lease renewals.
+
+// Renew executes renewals at the same time, and sets their results. Most leases are renewed in the leader's memory (see
+// kv.State.KeepAliveInMemory), which takes one round trip for all of them. The other renewals go through the log.
+func (s *kvstore) Renew(ctx context.Context, renewals []*frontend.Renewal) {
+	becameOutdated := s.node.health.Load().BecameOutdated
+	var inMemory, inLog []*frontend.Renewal
+	for _, r := range renewals {
+		r.Command, r.Err = s.prepare(ctx, r.Command)
+		if r.Err != nil {
+			continue
+		}
+		if _, ok := s.data.KeepAliveInMemory(r.Command); ok { // only reads the data
+			inMemory = append(inMemory, r)
+		} else {
+			inLog = append(inLog, r)
+		}
+	}
+	if len(inMemory) > 0 {
+		inLog = append(inLog, s.renewInMemory(ctx, inMemory)...)
+	}
+
+	// Submit all commands before waiting for any of them, so that they share their disk syncs.
+	proposals := make([]*proposal.Proposal, len(inLog))
+	for i, r := range inLog {
+		proposals[i], r.Err = s.submit(ctx, r.Command, becameOutdated)
+	}
+	for i, r := range inLog {
+		if r.Err == nil {
+			r.Result, r.Err = s.awaitResult(ctx, proposals[i], becameOutdated)
+		}
+	}
+}
+
+// renewInMemory renews leases in the leader's memory. It returns the renewals that need a log entry after all, because
+// the lease or the leader has changed in the meantime.
+func (s *kvstore) renewInMemory(ctx context.Context, renewals []*frontend.Renewal) (inLog []*frontend.Renewal) {
+	leases := make([]int64, len(renewals))
+	for i, r := range renewals {
+		leases[i] = r.Command.Lease
+	}
+	if err := s.node.linearize(ctx, leases...); err != nil {
+		for _, r := range renewals { // the leader may still have renewed the leases
+			r.Err = fmt.Errorf("%w: %w", errs.CommitTimeout, err)
+		}
+		return nil
+	}
+
+	for _, r := range renewals {
+		if result, ok := s.data.KeepAliveInMemory(r.Command); ok {
+			r.Result = result
+		} else {
+			inLog = append(inLog, r)
+		}
+	}
+	return inLog
 }
 
 // Reads.

@@ -50,6 +50,15 @@ type Store interface {
 	Unavailable() (changed <-chan struct{}, why error)
 }
 
+// Renewal is one of several lease renewals that are executed together.
+type Renewal struct {
+	Command *kv.Command // a kv.OpKeepAlive; the store may replace it
+
+	// Result and Err are what Store.Propose would return for the command.
+	Result kv.Result
+	Err    error
+}
+
 // Cluster changes the members and the leader.
 type Cluster interface {
 	Members() []api.Member

@@ -150,6 +150,7 @@ func (c *Cursor) Take(buffer []Message) ([]Message, Status) {
 	next := c.Next()
 	startWasInFuture := next > c.delivered+1
 	if startWasInFuture && next <= st.Delivered {
+		clear(buffer[:n])
 		return nil, Status{Delivered: c.delivered, Dropped: true}
 	}
 

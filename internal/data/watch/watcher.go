@@ -98,11 +98,12 @@ func (w *Watcher) OnEnd(f func()) {
 	w.notifyOwner()
 }
 
-// OnWake registers a function that is called whenever Wake receives a value, and once immediately. f must not block, or
-// call methods of the watcher. It may still run during Close.
+// OnWake replaces the channel of Wake with a function, which it also calls once immediately. f must not block, or call
+// methods of the watcher. It may still run during Close. Do not use both OnWake and Wake.
 func (w *Watcher) OnWake(f func()) {
 	w.mu.Lock()
 	w.mu.onWake = f
+	w.wake = nil
 	w.mu.Unlock()
 	f()
 }
@@ -173,9 +174,10 @@ func (w *Watcher) end(closing bool, resume int64) {
 
 // signal wakes the reader. The caller holds the lock of w, or is the only one that knows w.
 func (w *Watcher) signal() {
-	wait.Signal(w.wake)
 	if w.mu.onWake != nil {
 		w.mu.onWake()
+	} else {
+		wait.Signal(w.wake)
 	}
 }
 

@@ -23,7 +23,7 @@ type Memory struct {
 	Public    Budget // gRPC calls that need no token
 }
 
-// NewMemory returns budgets of limit bytes each, except that Renewals gets half of that and Public an eighth.
+// NewMemory returns budgets of limit bytes each, except that Renewals and Public get an eighth of that.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
 		Requests:  Budget{Limit: limit},
@@ -31,7 +31,7 @@ func NewMemory(limit int64) *Memory {
 		Responses: Budget{Limit: limit},
 		Streams:   Budget{Limit: limit},
 		Calls:     Budget{Limit: limit},
-		Renewals:  Budget{Limit: limit / 2},
+		Renewals:  Budget{Limit: limit / 8},
 		Public:    Budget{Limit: limit / 8},
 	}
 }

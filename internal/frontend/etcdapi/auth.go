@@ -123,7 +123,7 @@ func (s *Server) authEnabled(state *kv.State) bool {
 // AuthStatus reports whether calls require a token. A client without a valid one learns nothing else.
 func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
 	resp := &pb.AuthStatusResponse{}
-	_, known := s.request(ctx).Known()
+	_, known := s.known(callOf(ctx))
 	read, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 	defer cancel()
 	return resp, s.node.Read(read, frontend.ReadOptions{}, false, func(v *kv.View) error {

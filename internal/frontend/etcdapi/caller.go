@@ -20,11 +20,13 @@ import (
 type call struct {
 	access.Credentials
 	path           string
-	principal      string       // see access.Caller.Principal; empty if the message was read before the sender was identified
+	principal      string       // see access.Caller.Principal; valid only if identified is set
 	stream         uint32       // ID of the HTTP/2 stream; zero for JSON
 	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
 	resultBytes    atomic.Int64 // reserved in Memory.Results
 	logsIn         atomic.Bool  // Authenticate has started
+	identified     bool         // the sender was identified before the message was read
+	needsNoToken   bool         // the method is one of needNoToken; set only for gRPC
 	json           bool         // the call uses JSON instead of gRPC
 	requiresLeader bool         // the client prefers an error to waiting for a leader
 }
@@ -64,6 +66,12 @@ func authorization(token string, header []string) []string {
 		return []string{"Bearer " + token}
 	}
 	return header
+}
+
+// known reports whether this member can identify the sender of a call without waiting; see access.Caller.Known.
+func (s *Server) known(c *call) (principal string, ok bool) {
+	sender := access.Caller{Credentials: c.Credentials, Access: s.access}
+	return sender.Known()
 }
 
 // request returns the request of a call whose sender has not been identified yet.

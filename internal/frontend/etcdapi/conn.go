@@ -7,7 +7,9 @@ import (
 	"io"
 	"math"
 	"net"
+	"path"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -307,8 +309,10 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	}
 	call := newCall(i.FullMethodName, c.addr, c.tls, firstValue)
 	call.stream = c.opening
+	call.needsNoToken = slices.Contains(needNoToken, path.Base(call.path))
 	ctx = context.WithValue(ctx, callKey{}, call)
-	if principal, ok := s.request(ctx).Known(); ok {
+	if principal, ok := s.known(call); ok {
+		call.identified = true
 		call.principal = principal
 		c.identify(principal)
 	} else {

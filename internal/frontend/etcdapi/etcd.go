@@ -10,7 +10,7 @@
 //	failover.go how clients learn that they should use another member
 //	kv.go       Range, Put, DeleteRange, Compact
 //	txn.go      Txn
-//	watch.go    Watch; eventcache.go encodes each event once for all watches
+//	watch.go    Watch; events.go builds its messages; eventcache.go encodes each event once for all watches
 //	lease.go    leases
 //	lock.go     locks and elections, built on the calls above; candidate.go waits for them; observe.go streams leaders
 //	cluster.go  members, status, alarms
@@ -63,6 +63,8 @@ type Node interface {
 	frontend.Store
 	frontend.Cluster
 	frontend.Health
+	// Renew executes all renewals at the same time, and sets their results.
+	Renew(ctx context.Context, renewals []*frontend.Renewal)
 	Raft() (cluster, term uint64) // the cluster's ID, and the current term, which never decreases
 	Full() bool                   // the cluster rejects writes, because disk space or memory is low
 	DataLoss() error              // the error names a member that has lost committed entries; nil if no loss is known
@@ -252,7 +254,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serveV1 passes a request to V1. Its connection counts toward the same limit as those with etcd's calls. Otherwise, a
 // token could occupy half of the port's connections with each API.
 func (s *Server) serveV1(w http.ResponseWriter, r *http.Request) {
-	if principal, _ := s.request(r.Context()).Known(); principal != "" {
+	if principal, _ := s.known(callOf(r.Context())); principal != "" {
 		if !s.active.Acquire(principal, s.limits.MaxConns) {
 			out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
 			out.end(rpctypes.ErrGRPCRequestTooManyRequests)
@@ -298,7 +300,11 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 // stream wraps each stream, and ends it when its client's credentials are revoked.
 func (s *Server) stream(ss grpc.ServerStream, service any, handler grpc.StreamHandler) error {
 	ctx := ss.Context()
-	sender, end, err := s.begin(ctx, false)
+	sender, err := s.caller(ctx)
+	if err != nil {
+		return s.fail(ctx, err)
+	}
+	end, err := s.begin(ctx, sender.Principal())
 	if err != nil {
 		return s.fail(ctx, err)
 	}
@@ -331,8 +337,15 @@ func (s revocableStream) SendMsg(m any) error {
 }
 
 func (s *Server) header(revision int64) *pb.ResponseHeader {
-	cluster, term := s.node.Raft()
-	return &pb.ResponseHeader{ClusterId: cluster, MemberId: s.id, RaftTerm: term, Revision: revision}
+	h := &pb.ResponseHeader{}
+	s.setHeader(h, revision)
+	return h
+}
+
+func (s *Server) setHeader(h *pb.ResponseHeader, revision int64) {
+	h.ClusterId, h.RaftTerm = s.node.Raft()
+	h.MemberId = s.id
+	h.Revision = revision
 }
 
 // errorTable maps errors to those of etcd; the first match wins. If the code is Unavailable, clients retry reads, but

@@ -6,6 +6,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/etcdsnap"
@@ -14,9 +15,6 @@ import (
 
 // maxEncoded is the size in bytes at which an eventCache is emptied.
 const maxEncoded = 1 << 20
-
-// eventFields is the maximum size in bytes of an encoded event without its keys and values.
-const eventFields = 128
 
 // eventCache contains the newest events in encoded form, so that each is encoded once for all watches.
 type eventCache struct {
@@ -31,11 +29,6 @@ type eventID struct {
 	revision int64
 	key      string
 	prev     bool
-}
-
-// append is like appendEvent, but uses the cache.
-func (c *eventCache) append(data []byte, e *kv.Event, prev bool) []byte {
-	return append(data, c.encode(e, prev)...)
 }
 
 // encode returns an encoded event. The caller must not modify the result.
@@ -75,9 +68,21 @@ func appendEvent(data []byte, e *kv.Event, prev bool) []byte {
 
 // encodedSize returns a close upper bound on the number of bytes that appendEvent appends.
 func encodedSize(e *kv.Event, prev bool) int {
-	size := eventFields + len(e.Entry.Key) + len(e.Entry.Value)
-	if prev {
-		size += len(e.Prev.Key) + len(e.Prev.Value)
+	size := numberSize(int64(mvccpb.Event_DELETE)) + entrySize(&e.Entry)
+	if prev && e.Prev.ModRevision != 0 {
+		size += entrySize(&e.Prev)
 	}
-	return size
+	return fieldSize(size)
 }
+
+// entrySize returns the size of a field that contains e as an mvccpb.KeyValue, if no zero values are omitted.
+func entrySize(e *kv.Entry) int {
+	numbers := numberSize(e.CreateRevision) + numberSize(e.ModRevision) + numberSize(e.Version) + numberSize(e.Lease)
+	return fieldSize(fieldSize(len(e.Key)) + fieldSize(len(e.Value)) + numbers)
+}
+
+// tagSize is the size in bytes of a protobuf tag for field numbers up to 15.
+const tagSize = 1
+
+func fieldSize(contentBytes int) int { return tagSize + protowire.SizeBytes(contentBytes) }
+func numberSize(n int64) int         { return tagSize + protowire.SizeVarint(uint64(n)) }

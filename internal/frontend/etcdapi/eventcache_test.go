@@ -2,6 +2,8 @@ package etcdapi
 
 import (
 	"bytes"
+	"math"
+	"strings"
 	"testing"
 
 	"pontoon/internal/data/kv"
@@ -30,6 +32,29 @@ func TestEventCache(t *testing.T) {
 		c.encode(event(4+i, string(make([]byte, maxEncoded/10))), false)
 		if c.mu.size > maxEncoded || len(c.mu.events) > 12 {
 			t.Fatalf("%d events with %d bytes", len(c.mu.events), c.mu.size)
+		}
+	}
+}
+
+// The buffer for an event is large enough, and has hardly any padding.
+func TestEncodedSize(t *testing.T) {
+	const maxPadding = 20
+	small := kv.Entry{Key: "k", ModRevision: 1}
+	large := kv.Entry{
+		Key:            strings.Repeat("k", 200),
+		Value:          make([]byte, 1<<21),
+		CreateRevision: math.MaxInt64,
+		ModRevision:    math.MaxInt64,
+		Version:        math.MaxInt64,
+		Lease:          math.MaxInt64,
+	}
+	events := []kv.Event{{Entry: small}, {Entry: small, Prev: small}, {Entry: large, Prev: large, Deleted: true}}
+	for i, e := range events {
+		for _, prev := range []bool{false, true} {
+			padding := encodedSize(&e, prev) - len(appendEvent(nil, &e, prev))
+			if padding < 0 || padding > maxPadding {
+				t.Errorf("event %d, prev %t: %d bytes of padding", i, prev, padding)
+			}
 		}
 	}
 }

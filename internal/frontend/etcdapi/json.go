@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/version"
 	"google.golang.org/grpc"
@@ -32,6 +33,7 @@ import (
 
 const (
 	freeBody   = 4 << 10 // bytes of each body that need no reservation; calls that need no token have no more
+	eventNames = 128     // bytes of field names in the text of a watch event
 	textFactor = 4       // memory for a message, per byte of its text
 )
 
@@ -148,6 +150,7 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 			return j.s.fail(j.ctx, err)
 		}
 		principal := sender.Principal()
+		callOf(j.ctx).identified = true
 		callOf(j.ctx).principal = principal
 		in.from.principal = principal
 		limit = int64(j.s.maxMessage()) * 4 / 3 // base64 adds a third
@@ -277,11 +280,20 @@ func (j *jsonStream) RecvMsg(v any) error {
 // SendMsg sends a message of a stream.
 func (j *jsonStream) SendMsg(m any) error { return j.write(m.(proto.Message), "result") }
 
+// textMemory estimates the memory in bytes for the text of a message, and for the copies of that text.
+func textMemory(m proto.Message) int64 {
+	size := sizeOf(m)
+	if events, ok := m.(*eventMessage); ok {
+		size += (events.current.next - events.current.first) * eventNames
+	}
+	return textFactor * int64(size)
+}
+
 // write sends a message, in a field with the given name if it is not empty.
 func (j *jsonStream) write(m proto.Message, name string) error {
 	defer j.s.newPin(j.ctx).Begin().Release()
-	defer j.s.releaseResults(j.ctx)                   // this reservation also covers each entry's field names
-	if n := 4 * int64(sizeOf(m)); n > smallResponse { // the text, and copies of it
+	defer j.s.releaseResults(j.ctx) // this reservation also covers each entry's field names
+	if n := textMemory(m); n > smallResponse {
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
 		defer cancel()
 		from := share{&j.s.limits.Memory.Responses, callOf(ctx).principal}
@@ -291,12 +303,12 @@ func (j *jsonStream) write(m proto.Message, name string) error {
 		defer from.Release(from.principal, n)
 	}
 
-	if events, ok := m.(*eventMessage); ok {
+	if _, ok := m.(*eventMessage); ok {
 		data, err := appendMessage(nil, m)
 		if err != nil {
 			return err
 		}
-		m = events.WatchResponse
+		m = &pb.WatchResponse{}
 		if err := proto.Unmarshal(data, m); err != nil {
 			return err
 		}

@@ -228,13 +228,13 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 	var reserved int64 // for a large result
 	read := func(whole bool) error {
 		return s.node.Read(ctx, o, whole, func(v *kv.View) (err error) {
-			count := v.Count(span)
+			count, entries := v.Range(span)
 			if !whole {
 				if reserved = resultMemory(r, v, count, most); reserved > 0 {
 					return errLarge
 				}
 			}
-			resp, err = selectEntries(r, count, func(yield func(kv.Entry) bool) { v.Ascend(span, yield) }, most)
+			resp, err = selectEntries(r, count, entries, most)
 			if err == nil {
 				resp.Header = s.header(cmp.Or(now, v.Revision()))
 			}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -26,7 +25,10 @@ const (
 	maxTTL = 9_000_000_000
 )
 
-const maxRenewals = 128 // of one stream that are made together
+const (
+	maxRenewals  = 128     // of one stream that are made together
+	renewalBytes = 2 << 10 // memory for a renewal: its command, proposal, result and response
+)
 
 // LeaseGrant creates a lease, with the client's ID if it specifies one. Otherwise, the ID is random, as in etcd, so that
 // it differs from those that clients choose, which are often small. It is also lower than the IDs that the HTTP API
@@ -93,17 +95,16 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	}
 }
 
-// renewAndRespond renews the first lease together with as many waiting leases as memory allows. Each renewal has a
-// goroutine, and so needs as much memory as a call.
+// renewAndRespond renews the first lease together with as many waiting leases as memory allows.
 func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int64, waiting <-chan int64) error {
 	ids := []int64{first}
 	memory := &s.limits.Memory.Renewals
 	principal := callOf(stream.Context()).principal
-	for len(waiting) > 0 && len(ids) < maxRenewals && memory.TryReserve(principal, callBytes) {
+	for len(waiting) > 0 && len(ids) < maxRenewals && memory.TryReserve(principal, renewalBytes) {
 		ids = append(ids, <-waiting)
 	}
 	responses, err := s.renew(stream.Context(), ids)
-	memory.Release(principal, int64(len(ids)-1)*callBytes)
+	memory.Release(principal, int64(len(ids)-1)*renewalBytes)
 	for _, r := range responses {
 		if err := stream.Send(r); err != nil {
 			return err
@@ -112,53 +113,60 @@ func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int
 	return err
 }
 
-// renew renews leases at the same time, which takes only one slot. The responses have the order of ids, and end before the
-// first renewal that has failed.
+// renew renews leases in a single call to the store. The responses have the order of ids, and end before the first
+// renewal that has failed.
 func (s *Server) renew(ctx context.Context, ids []int64) (responses []*pb.LeaseKeepAliveResponse, err error) {
 	c, err := s.caller(ctx)
 	if err != nil {
 		return nil, err
 	}
-	err = c.InSlot(func() (err error) {
-		responses, err = s.renewInSlot(ctx, c, ids)
-		return err
-	})
+
+	// Execute treats the batch as one command, whose result is that of the first renewal that has failed. It may
+	// repeat the command with fresh credentials, which is safe because renewing a lease twice does no harm.
+	renewAll := func(ctx context.Context, signed *kv.Command) (kv.Result, error) {
+		// Take the header first: a lease may expire right after its renewal, at a revision that the client has not
+		// seen yet.
+		h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
+		if err != nil {
+			return kv.Result{}, err
+		}
+		header := s.header(h.Revision())
+
+		responses = nil
+		for i, r := range s.renewAs(ctx, signed, ids) {
+			response := &pb.LeaseKeepAliveResponse{Header: header, ID: ids[i]}
+			switch {
+			case r.Err != nil:
+				return kv.Result{}, r.Err
+			case r.Result.Refused == kv.NotRefused:
+				response.TTL = int64(r.Result.Lease.TTL / time.Second)
+			case r.Result.Refused != kv.RefusedNoLease:
+				return r.Result, nil
+			}
+			responses = append(responses, response)
+		}
+		return kv.Result{}, nil
+	}
+	_, err = c.Execute(renewAll, &kv.Command{Op: kv.OpKeepAlive})
 	return responses, err
 }
 
-func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int64) ([]*pb.LeaseKeepAliveResponse, error) {
-	// Take the header before the renewals: a lease may expire right after its renewal, at a revision that the client has
-	// not seen yet.
-	h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
-	if err != nil {
-		return nil, err
-	}
-
-	responses := make([]*pb.LeaseKeepAliveResponse, len(ids))
-	failed := make([]error, len(ids))
-	var all sync.WaitGroup
+// renewAs executes a copy of the signed command for each lease, and returns the renewals in the order of ids.
+func (s *Server) renewAs(ctx context.Context, signed *kv.Command, ids []int64) []frontend.Renewal {
+	all := make([]frontend.Renewal, len(ids))
+	valid := make([]*frontend.Renewal, 0, len(ids))
 	for i, id := range ids {
-		r := &pb.LeaseKeepAliveResponse{Header: s.header(h.Revision()), ID: id}
-		responses[i] = r
+		r := &all[i]
+		r.Command = new(*signed)
+		r.Command.Lease = id
 		if id < 1 {
-			continue
+			r.Result.Refused = kv.RefusedNoLease
+		} else {
+			valid = append(valid, r)
 		}
-		all.Go(func() {
-			res, err := c.Execute(frontend.ProposeOrRead(s.node), &kv.Command{Op: kv.OpKeepAlive, Lease: id})
-			switch {
-			case err == nil:
-				r.TTL = int64(res.Lease.TTL / time.Second)
-			case !errors.Is(err, errs.LeaseNotFound):
-				failed[i] = err
-			}
-		})
 	}
-	all.Wait()
-
-	if i := slices.IndexFunc(failed, func(err error) bool { return err != nil }); i >= 0 {
-		return responses[:i], failed[i]
-	}
-	return responses, nil
+	s.node.Renew(ctx, valid)
+	return all
 }
 
 // LeaseTimeToLive returns the remaining TTL of a lease, and its keys on request. For a lease that does not exist, the

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -48,13 +47,13 @@ func TestRenewalsAreProposedTogether(t *testing.T) {
 	for i := range int64(maxRenewals) {
 		waiting <- i % 2 // every second one names no lease
 	}
-	memory.Limit = 4 * callBytes
-	var together sync.WaitGroup // returns when all are proposed
-	together.Add(3)
-	n.propose = func() { together.Done(); together.Wait() }
+	memory.Limit = 4 * renewalBytes
 	stream := &renewals{ctx: directCall(t)}
 	if err := n.server.renewAndRespond(stream, 1, waiting); err != nil || !slices.Equal(stream.ttls, []int64{10, 0, 10, 0, 10}) {
 		t.Errorf("TTLs %v, %v", stream.ttls, err)
+	}
+	if calls := n.renewCalls.Load(); calls != 1 {
+		t.Errorf("%d calls to the store, want 1", calls)
 	}
 	if slots := n.server.access.InFlight.Used.Load(); slots != 0 || memory.Used() != 0 {
 		t.Errorf("%d slots and %d bytes are still in use", slots, memory.Used())

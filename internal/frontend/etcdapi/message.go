@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/frontend"
 )
 
 // A small message can need fifty times its size when it is decoded: an empty comparison takes two bytes in a message,
@@ -33,7 +32,11 @@ var needNoToken = []string{"MemberList", "Authenticate", "AuthStatus"}
 // decodeAndServe serves a unary call. It decodes the message only if the sender is identified.
 func (s *Server) decodeAndServe(ctx context.Context, m grpc.MethodDesc, decode func(any) error) (any, error) {
 	public := slices.Contains(needNoToken, m.MethodName)
-	_, end, err := s.begin(ctx, public)
+	principal, err := s.principalOf(ctx, public)
+	if err != nil {
+		return nil, s.fail(ctx, err)
+	}
+	end, err := s.begin(ctx, principal)
 	if err != nil {
 		return nil, s.fail(ctx, err)
 	}
@@ -111,36 +114,40 @@ func (r *request) release() {
 	}
 }
 
-// begin starts a call, unless it needs a token and its sender is not identified. Until end is called, its connection is
-// not closed to make room for another one. The sender is nil if the call needs no token.
-func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend.Request, end func(), err error) {
-	principal := ""
-	if !needsNoToken {
-		if sender, err = s.caller(ctx); err != nil {
-			return nil, nil, err
-		}
-		principal = sender.Principal()
+// principalOf returns the principal of a unary call, which is empty if the method is public. Usually the sender has
+// already been identified. In any case, the handler checks the credentials again once the message has arrived.
+func (s *Server) principalOf(ctx context.Context, public bool) (string, error) {
+	if public {
+		return "", nil
 	}
+	if c := callOf(ctx); c.identified {
+		return c.principal, nil
+	}
+	sender, err := s.caller(ctx)
+	return sender.Principal(), err
+}
 
+// begin starts a call. Until end is called, its connection is not closed to make room for another one.
+func (s *Server) begin(ctx context.Context, principal string) (end func(), err error) {
 	c := connOf(ctx)
 	if c == nil || c.client == nil {
-		return sender, func() {}, nil
+		return func() {}, nil
 	}
 	if !c.client.Begin() {
-		return nil, nil, errs.Stopping
+		return nil, errs.Stopping
 	}
 	if principal == "" {
-		return sender, c.client.End, nil
+		return c.client.End, nil
 	}
 	if !c.activate(principal) {
 		c.client.End()
-		return nil, nil, errs.Overloaded
+		return nil, errs.Overloaded
 	}
 	end = func() {
 		c.deactivate()
 		c.client.End()
 	}
-	return sender, end, nil
+	return end, nil
 }
 
 // activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active

@@ -40,6 +40,12 @@ type mirrorTarget struct {
 
 func (n *mirrorTarget) Raft() (cluster, term uint64) { return 8, 1 }
 
+func (n *mirrorTarget) Renew(ctx context.Context, renewals []*frontend.Renewal) {
+	for _, r := range renewals {
+		r.Result, r.Err = n.Propose(ctx, r.Command)
+	}
+}
+
 func (n *mirrorTarget) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 	if c.IfRevision == 0 && c.Op != kv.OpKeepAlive && c.Op != kv.OpCompact {
 		return kv.Result{}, fmt.Errorf("%w: op %d has no condition", errs.BadRequest, c.Op)

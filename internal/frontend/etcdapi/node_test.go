@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -30,6 +31,8 @@ type testNode struct {
 	url     string
 	server  *Server
 	propose func() // called by Propose, if not nil
+
+	renewCalls atomic.Int64
 
 	mu struct {
 		sync.Mutex
@@ -58,6 +61,13 @@ func (n *testNode) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 		return kv.Result{}, err
 	}
 	return n.Store.Propose(ctx, c)
+}
+
+func (n *testNode) Renew(ctx context.Context, renewals []*frontend.Renewal) {
+	n.renewCalls.Add(1)
+	for _, r := range renewals {
+		r.Result, r.Err = n.Propose(ctx, r.Command)
+	}
 }
 
 // pass advances the clock for leases.

@@ -2,8 +2,7 @@ package etcdapi
 
 import (
 	"context"
-	"path"
-	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/experimental"
@@ -35,10 +34,12 @@ const (
 	maxWaiting    = 256 // calls and connections that wait for memory
 )
 
-// reply is a gRPC response with its reservation. limitedCodec encodes it. The reply also acts as the buffer pool for
-// the encoded bytes, because returning a buffer to its pool is the only way in which gRPC reports that it has been
-// sent.
+// reply is a gRPC response with its reservation. limitedCodec encodes it. The reply then acts as the mem.Buffer for the
+// encoded bytes, because freeing that buffer is the only way in which gRPC reports that a response has been sent.
 type reply struct {
+	mem.SliceBuffer              // the encoded message
+	references      atomic.Int32 // that gRPC holds to the buffer
+
 	message proto.Message
 	conn    *rpcConn
 	from    share
@@ -51,7 +52,7 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 	memory := s.limits.Memory
 	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.principal}, size: int64(n) + messageBytes}
 	switch {
-	case slices.Contains(needNoToken, path.Base(call.path)):
+	case call.needsNoToken:
 		r.from = share{&memory.Public, ""}
 	case n > smallResponse:
 		r.from.Budget = &memory.Responses
@@ -150,11 +151,15 @@ func (s *Server) runClock() {
 	}
 }
 
-// Put is called by gRPC when the response has been sent, or its call has ended.
-func (r *reply) Put(*[]byte) { r.conn.releaseUnsent(r.from, r.size) }
+// Ref adds a reference to the encoded response.
+func (r *reply) Ref() { r.references.Add(1) }
 
-// Get completes gRPC's interface of buffer pools. Nothing calls it.
-func (r *reply) Get(n int) *[]byte { return bufferPool.Get(n) }
+// Free removes a reference. gRPC removes the last one when the response has been sent, or its call has ended.
+func (r *reply) Free() {
+	if r.references.Add(-1) == 0 {
+		r.conn.releaseUnsent(r.from, r.size)
+	}
+}
 
 // bufferPool allocates exactly what is needed. gRPC's own pool uses a buffer of 1 MiB for 33 KiB.
 var bufferPool mem.NopBufferPool
@@ -162,30 +167,29 @@ var bufferPool mem.NopBufferPool
 // gRPC's codec and the clients of viaClient use the default pool, which only init may replace.
 func init() { experimental.SetDefaultBufferPool(bufferPool) }
 
-// minCounted is the smallest capacity of a buffer for which gRPC calls Put.
-const minCounted = 1<<10 + 1
-
 // Marshal encodes a response.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	r, ok := v.(*reply)
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
-	data, err := appendMessage(make([]byte, 0, max(r.size-messageBytes, minCounted)), r.message)
-	r.conn.addUnsent(r.from, r.size)
+	data, err := appendMessage(make([]byte, 0, r.size-messageBytes), r.message)
 	if err != nil {
-		r.Put(nil)
+		r.from.Release(r.from.principal, r.size)
 		return nil, err
 	}
 	r.message = nil // so that it can be freed
-	return mem.BufferSlice{mem.NewBuffer(&data, r)}, nil
+	r.SliceBuffer = data
+	r.Ref()
+	r.conn.addUnsent(r.from, r.size)
+	return mem.BufferSlice{r}, nil
 }
 
 // sizeOf returns a close upper bound on the encoded size of a response.
 func sizeOf(m proto.Message) int {
 	size := proto.Size(m)
 	if events, ok := m.(*eventMessage); ok {
-		size += events.size
+		size += events.current.size
 	}
 	return size
 }
@@ -199,7 +203,7 @@ func appendMessage(data []byte, m proto.Message) ([]byte, error) {
 }
 
 // addUnsent hands the reservation of an encoded response over to the connection. Closing the connection releases all
-// such reservations, because gRPC then drops the responses without calling Put.
+// such reservations, because gRPC then drops the responses without calling Free.
 func (c *rpcConn) addUnsent(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

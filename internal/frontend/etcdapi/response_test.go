@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 
 	"pontoon/internal/data/kv"
@@ -52,6 +53,40 @@ func TestWaitingWatches(t *testing.T) {
 		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpDropHistory, Revision: n.Changes().Revision()})
 		return n.server.waiting.Used.Load() == 0
 	})
+}
+
+// Even a small message stays reserved until gRPC has sent it, and no longer. This depends on when gRPC frees a buffer.
+func TestSmallMessagesAreReservedUntilSent(t *testing.T) {
+	const window = 64 << 10
+	const watches = 180 // their events exceed the client's window, but gRPC still accepts them all
+	n := serve(t)
+	options := []grpc.DialOption{grpc.WithStaticStreamWindowSize(window)}
+	conn := n.dial(t, clientv3.Config{DialOptions: options}).ActiveConnection()
+	stream, err := pb.NewWatchClient(conn).Watch(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	receiveAll := func() {
+		for range watches {
+			if _, err := stream.Recv(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for range watches {
+		if err := stream.Send(parse[pb.WatchRequest](t, `create_request {key: "k"}`)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	receiveAll()
+	calls := &n.server.limits.Memory.Calls
+	onlyTheCall := func() bool { return calls.Used() <= callBytes }
+	poll.Until(t, "the first responses are released", onlyTheCall)
+
+	n.put(t, "k", strings.Repeat("v", 500))
+	poll.Until(t, "the unsent events are reserved", func() bool { return calls.Used() > callBytes+40*messageBytes })
+	receiveAll()
+	poll.Until(t, "the events are released", onlyTheCall)
 }
 
 // Clients without a token leave slots for other calls that wait for memory.

@@ -143,7 +143,9 @@ func (s *rpcStream) RecvMsg(m any) error {
 
 // SendMsg waits until there is memory for the message.
 func (s *rpcStream) SendMsg(m any) error {
-	defer s.pin.Begin().Release()
+	if _, isEvents := m.(*eventMessage); !isEvents { // a watchStream holds one pin for many such messages
+		defer s.pin.Begin().Release()
+	}
 	r, err := s.s.newReply(s.Context(), m.(proto.Message), sizeOf(m.(proto.Message)))
 	if err != nil {
 		return err

@@ -20,6 +20,7 @@ type steppedWatch struct {
 	pb.Watch_WatchServer
 	*watchStream
 	t    *testing.T
+	call context.Context
 	sent []string // since the last call of drain
 }
 
@@ -28,12 +29,12 @@ func (n *testNode) steppedWatch(ctx context.Context, t *testing.T) *steppedWatch
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &steppedWatch{t: t}
-	ctx, fail := context.WithCancelCause(ctx)
-	w.watchStream = &watchStream{s: n.server, c: c, ctx: ctx, fail: fail, out: w}
-	w.mu.watches = map[int64]*oneWatch{}
+	w := &steppedWatch{t: t, call: ctx}
+	w.watchStream = n.server.newWatchStream(c, w)
 	return w
 }
+
+func (w *steppedWatch) Context() context.Context { return w.call }
 
 func (w *steppedWatch) SendMsg(m any) error {
 	var r pb.WatchResponse
@@ -48,7 +49,7 @@ func (w *steppedWatch) open(options string) { w.request("create_request {" + opt
 
 // drain sends everything that is pending, and returns the new messages.
 func (w *steppedWatch) drain() (messages string) {
-	for w.ready.watches.Len() > 0 {
+	for len(w.ready.watches) > 0 {
 		w.sendReady()
 	}
 	messages, w.sent = strings.Join(w.sent, "; "), nil
@@ -66,7 +67,7 @@ func (w *steppedWatch) want(messages ...string) {
 func TestCanceledWatchIsNotKept(t *testing.T) {
 	w := serve(t).steppedWatch(directCall(t), t)
 	w.open(`key: "a"`)
-	if w.request("cancel_request {}"); w.ready.watches.Len() > 0 {
+	if w.request("cancel_request {}"); len(w.ready.watches) > 0 {
 		t.Error("the watch is still ready")
 	}
 }

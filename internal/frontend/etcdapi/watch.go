@@ -1,7 +1,6 @@
 package etcdapi
 
 import (
-	"container/list"
 	"context"
 	"errors"
 	"iter"
@@ -31,11 +30,12 @@ import (
 // from which the client can resume. watch.Cursor explains why no event is lost or repeated on the way.
 
 const (
-	replayEvents = 10_000  // events of the history to examine before other watches can send
-	replayBytes  = 1 << 20 // encoded size of the events at which a message of a replay is full
-	maxReplays   = 4       // replays that read the history at the same time; more wait
-	noWatch      = -1      // the ID that stands for all watches, or for none
-	watchBytes   = 8 << 10 // memory for a watch, in addition to its keys and its queue
+	replayEvents  = 10_000  // events of the history to examine before other watches can send
+	replayBytes   = 1 << 20 // encoded size of the events at which a message of a replay is full
+	maxReplays    = 4       // replays that read the history at the same time; more wait
+	queuedPerTurn = 64      // revisions that a watch takes from its queue before other watches can send
+	noWatch       = -1      // the ID that stands for all watches, or for none
+	watchBytes    = 8 << 10 // memory for a watch, in addition to its keys and its queue
 )
 
 type watchStream struct {
@@ -49,12 +49,18 @@ type watchStream struct {
 		sync.Mutex
 		watches map[int64]*oneWatch
 		next    int64 // the lowest ID that may be assigned
+
+		// One change can have thousands of watches, so they all reuse this memory.
+		buffer  [queuedPerTurn]watch.Message
+		taken   []watch.Message // the part of buffer that is being sent
+		message eventMessage
 	}
+	takenEvents iter.Seq[*kv.Event] // the events in mu.taken
 
 	wake  chan struct{} // holds a value if some watches are ready
 	ready struct {
-		sync.Mutex           // held only briefly, because the hub needs it
-		watches    list.List // of *oneWatch
+		sync.Mutex             // held only briefly, because the hub needs it
+		watches    []*oneWatch // in the order in which they became ready
 	}
 }
 
@@ -70,7 +76,7 @@ type oneWatch struct {
 	memory   int64 // The number of bytes that are reserved in Memory.Streams.
 	quiet    bool  // Nothing was sent since the last progress notification was due.
 
-	ready *list.Element // The watch's element in watchStream.ready, or nil. Guarded by that list's lock.
+	ready bool // The watch is in watchStream.ready. Guarded by that queue's lock.
 }
 
 // started reports whether the watch has reached its start revision. Before that, it must get no progress notification,
@@ -88,10 +94,9 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 		return refuseWatch(stream.Context(), unavailable)
 	}
 
-	ctx, fail := context.WithCancelCause(stream.Context())
-	ws := &watchStream{s: s, c: c, ctx: ctx, fail: fail, out: stream, wake: make(chan struct{}, 1)}
-	ws.mu.watches = map[int64]*oneWatch{}
-	defer fail(nil) // ends the goroutines; if one is sending, the stream's end stops it
+	ws := s.newWatchStream(c, stream)
+	ctx := ws.ctx
+	defer ws.fail(nil) // ends the goroutines; if one is sending, the stream's end stops it
 	go ws.sendEvents()
 	go func() {
 		for {
@@ -115,6 +120,15 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 		}
 	}
 	return watchError(ctx, unavailable)
+}
+
+func (s *Server) newWatchStream(c *frontend.Request, stream pb.Watch_WatchServer) *watchStream {
+	ws := &watchStream{s: s, c: c, out: stream, wake: make(chan struct{}, 1)}
+	ws.ctx, ws.fail = context.WithCancelCause(stream.Context())
+	ws.mu.watches = map[int64]*oneWatch{}
+	ws.mu.message.WatchResponse = &pb.WatchResponse{Header: &pb.ResponseHeader{}}
+	ws.takenEvents = func(yield func(*kv.Event) bool) { watch.Events(ws.mu.taken...)(yield) }
+	return ws
 }
 
 func (ws *watchStream) handle(r *pb.WatchRequest) {
@@ -247,8 +261,8 @@ func (ws *watchStream) release(w *oneWatch) {
 	delete(ws.mu.watches, w.id)
 	w.cursor.Unsubscribe()
 	ws.ready.Lock()
-	if w.ready != nil {
-		ws.ready.watches.Remove(w.ready)
+	if i := slices.Index(ws.ready.watches, w); i >= 0 {
+		ws.ready.watches = slices.Delete(ws.ready.watches, i, i+1)
 	}
 	ws.ready.Unlock()
 	ws.s.limits.Memory.Streams.Release(ws.c.Principal(), w.memory)
@@ -295,7 +309,7 @@ func (ws *watchStream) sendEvents() {
 // sendReady gives each watch that is ready one turn, in which it sends some of its events.
 func (ws *watchStream) sendReady() {
 	ws.ready.Lock()
-	turns := ws.ready.watches.Len()
+	turns := len(ws.ready.watches)
 	ws.ready.Unlock()
 	for range turns {
 		ws.mu.Lock()
@@ -310,10 +324,11 @@ func (ws *watchStream) sendReady() {
 func (ws *watchStream) setReady(w *oneWatch) {
 	ws.ready.Lock()
 	defer ws.ready.Unlock()
-	if w.ready != nil {
+	if w.ready {
 		return
 	}
-	w.ready = ws.ready.watches.PushBack(w)
+	w.ready = true
+	ws.ready.watches = append(ws.ready.watches, w)
 	wait.Signal(ws.wake)
 }
 
@@ -321,11 +336,13 @@ func (ws *watchStream) setReady(w *oneWatch) {
 func (ws *watchStream) takeReady() *oneWatch {
 	ws.ready.Lock()
 	defer ws.ready.Unlock()
-	if ws.ready.watches.Len() == 0 {
+	if len(ws.ready.watches) == 0 {
 		return nil
 	}
-	w := ws.ready.watches.Remove(ws.ready.watches.Front()).(*oneWatch)
-	w.ready = nil
+	w := ws.ready.watches[0]
+	ws.ready.watches[0] = nil // so that the watch can be freed
+	ws.ready.watches = ws.ready.watches[1:]
+	w.ready = false
 	return w
 }
 
@@ -340,7 +357,7 @@ func (ws *watchStream) subscribe(w *oneWatch) (*watch.Watcher, kv.History, error
 }
 
 // sendNext sends all or part of the available events of a watch, and reports whether there are more. sendEvents then
-// sends these.
+// sends these. The caller must hold a frontend.Pin, because the events can keep old data in memory.
 func (ws *watchStream) sendNext(w *oneWatch) (more bool) {
 	if w.cursor.Following() {
 		more = ws.sendQueued(w)
@@ -355,10 +372,11 @@ func (ws *watchStream) sendNext(w *oneWatch) (more bool) {
 
 // sendQueued sends part of the queue of a watch.
 func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
-	var batch [64]watch.Message
-	messages, st := w.cursor.Take(batch[:])
-	events := watch.Events(slices.Clone(messages)...) // the copy keeps batch on the stack
-	if !ws.deliver(w, ws.split(w, ws.s.encoded.append, events)) {
+	taken, st := w.cursor.Take(ws.mu.buffer[:])
+	defer clear(taken) // so that the events can be freed
+	ws.mu.taken = taken
+	ws.mu.message.load(w, ws.takenEvents, &ws.s.encoded)
+	if !ws.deliver(w) {
 		return false
 	}
 	if st.Announce && w.progress && w.started() {
@@ -375,10 +393,10 @@ func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 
 // replay sends part of the history. When it has sent everything, later changes are queued.
 func (ws *watchStream) replay(w *oneWatch) (more bool) {
-	messages, h, err := ws.readHistory(w)
+	h, err := ws.readHistory(w)
 	switch {
 	case err == nil:
-		return ws.deliver(w, messages) // there may be newer changes
+		return ws.deliver(w) // there may be newer changes
 	case errors.Is(err, errs.Compacted):
 		ws.end(w, &pb.WatchResponse{
 			Header:          ws.s.header(h.Revision()),
@@ -396,14 +414,14 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 	return false
 }
 
-// readHistory returns the next messages of a replay. To measure them, it rebuilds old values in buffers that are not
+// readHistory loads the next events of a replay. To measure them, it rebuilds old values in buffers that are not
 // reserved. It never waits for the client, so a limit on concurrent calls is enough to bound this memory.
-func (ws *watchStream) readHistory(w *oneWatch) ([]*eventMessage, kv.History, error) {
+func (ws *watchStream) readHistory(w *oneWatch) (kv.History, error) {
 	ws.s.replays <- struct{}{}
 	defer func() { <-ws.s.replays }()
 	watcher, h, err := ws.subscribe(w)
 	if err != nil {
-		return nil, h, err
+		return h, err
 	}
 
 	var examined, size int
@@ -415,77 +433,23 @@ func (ws *watchStream) readHistory(w *oneWatch) ([]*eventMessage, kv.History, er
 		return examined < replayEvents && size < replayBytes
 	})
 	if err != nil {
-		return nil, h, err
+		return h, err
 	}
-	return ws.split(w, appendEvent, events), h, nil
+	ws.mu.message.load(w, events, nil)
+	return h, nil
 }
 
-// eventMessage is a message with the events first to next-1 of a sequence. They are encoded only when there is memory
-// for them, so that a client that does not read uses none.
-type eventMessage struct {
-	*pb.WatchResponse
-	events      iter.Seq[*kv.Event]
-	first, next int
-	size        int // close upper bound on the encoded size of these events
-	prev        bool
-	encode      encoder
-}
-
-// encoder is the type of appendEvent.
-type encoder func(data []byte, e *kv.Event, prev bool) []byte
-
-// append appends the encoded events. They are the last field of a pb.WatchResponse.
-func (m *eventMessage) append(data []byte) []byte {
-	i := 0
-	for e := range m.events {
-		if i >= m.first {
-			data = m.encode(data, e, m.prev)
-		}
-		i++
-		if i == m.next {
-			break
-		}
-	}
-	return data
-}
-
-// split returns the messages for the events that the cursor of w has just returned: none, one, or several fragments.
-func (ws *watchStream) split(w *oneWatch, encode encoder, events iter.Seq[*kv.Event]) (messages []*eventMessage) {
-	header := ws.s.header(w.cursor.Delivered())
-	message := func(first int) *eventMessage {
-		return &eventMessage{
-			WatchResponse: &pb.WatchResponse{Header: header, WatchId: w.id},
-			events:        events,
-			first:         first,
-			next:          first,
-			prev:          w.prev,
-			encode:        encode,
-		}
-	}
-
-	m := message(0)
-	for e := range events {
-		size := encodedSize(e, w.prev)
-		if w.fragment && m.next > m.first && m.size+size >= frontend.DefaultEtcdRequest {
-			m.Fragment = true
-			messages = append(messages, m)
-			m = message(m.next)
-		}
-		m.next++
-		m.size += size
-	}
-	if m.next > m.first {
-		messages = append(messages, m)
-	}
-	return messages
-}
-
-// deliver sends events, and reports whether the watch continues.
-func (ws *watchStream) deliver(w *oneWatch, messages []*eventMessage) bool {
+// deliver sends the events that have been loaded into the stream's message, and reports whether the watch continues.
+func (ws *watchStream) deliver(w *oneWatch) bool {
+	m := &ws.mu.message
+	defer m.unload()
 	if ws.endIfForbidden(w) {
 		return false
 	}
-	for _, m := range messages {
+	ws.s.setHeader(m.Header, w.cursor.Delivered())
+	for i, f := range m.fragments {
+		m.current = f
+		m.Fragment = i < len(m.fragments)-1
 		w.quiet = false
 		ws.send(m)
 	}
@@ -519,6 +483,7 @@ func (ws *watchStream) sendPosition(w *oneWatch) {
 // the watches are at different revisions, each gets its own message: clients resume after the revision in the last
 // message, so sending only the lowest revision would make them receive events twice.
 func (ws *watchStream) sendProgress() {
+	defer ws.s.newPin(ws.ctx).Begin().Release()
 	least := int64(math.MaxInt64)
 	most := int64(0)
 	for _, w := range ws.mu.watches {
@@ -545,6 +510,7 @@ func (ws *watchStream) sendProgress() {
 // sendIdleProgress sends progress notifications for the watches that want them, unless an event was sent since the last
 // one was due.
 func (ws *watchStream) sendIdleProgress() {
+	defer ws.s.newPin(ws.ctx).Begin().Release()
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for _, w := range ws.mu.watches {

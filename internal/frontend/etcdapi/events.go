@@ -1,0 +1,91 @@
+package etcdapi
+
+import (
+	"iter"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+)
+
+// eventMessage is a response whose events are not encoded yet. They are read twice: load measures them, and append
+// encodes them once memory has been reserved. So a client that does not read uses no memory for encoded events.
+//
+// One change can have thousands of watches, so a stream reuses a single eventMessage. SendMsg must not keep it.
+type eventMessage struct {
+	*pb.WatchResponse
+	watch  *oneWatch
+	events iter.Seq[*kv.Event]
+	cache  *eventCache // Nil for events from the history, which other watches are unlikely to need.
+
+	fragments []fragment // The message is sent once for each of these.
+	current   fragment   // The one that is being sent.
+
+	// These belong to append. As local variables, they would be allocated for each message.
+	encoded []byte
+	visited int // number of events
+}
+
+// fragment selects the events first to next-1 of an eventMessage.
+type fragment struct {
+	first, next int
+	size        int // close upper bound on the encoded size of these events
+}
+
+// load sets the events, and divides them into fragments. Unless the client accepts several, there is at most one.
+func (m *eventMessage) load(w *oneWatch, events iter.Seq[*kv.Event], cache *eventCache) {
+	m.WatchId = w.id
+	m.watch = w
+	m.events = events
+	m.cache = cache
+	m.fragments = m.fragments[:0]
+	events(m.measure)
+}
+
+// measure adds an event to the last fragment, or to a new one.
+func (m *eventMessage) measure(e *kv.Event) (more bool) {
+	size := encodedSize(e, m.watch.prev)
+	if len(m.fragments) == 0 {
+		m.fragments = append(m.fragments, fragment{first: 0, next: 1, size: size})
+		return true
+	}
+
+	last := &m.fragments[len(m.fragments)-1]
+	if m.watch.fragment && last.size+size >= frontend.DefaultEtcdRequest {
+		m.fragments = append(m.fragments, fragment{first: last.next, next: last.next + 1, size: size})
+	} else {
+		last.next++
+		last.size += size
+	}
+	return true
+}
+
+// unload lets the garbage collector free the events and the watch.
+func (m *eventMessage) unload() {
+	m.watch = nil
+	m.events = nil
+}
+
+// append appends the encoded events of the current fragment. They are the last field of a pb.WatchResponse.
+func (m *eventMessage) append(data []byte) []byte {
+	m.encoded = data
+	m.visited = 0
+	m.events(m.encode)
+	data = m.encoded
+	m.encoded = nil
+	return data
+}
+
+// encode appends an event to m.encoded if it belongs to the current fragment.
+func (m *eventMessage) encode(e *kv.Event) (more bool) {
+	switch {
+	case m.visited < m.current.first: // it was sent in an earlier fragment
+	case m.cache != nil:
+		m.encoded = append(m.encoded, m.cache.encode(e, m.watch.prev)...)
+	default:
+		m.encoded = appendEvent(m.encoded, e, m.watch.prev)
+	}
+	m.visited++
+	return m.visited < m.current.next
+}
