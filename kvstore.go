@@ -242,18 +242,26 @@ func (s *kvstore) Renew(ctx context.Context, renewals []*frontend.Renewal) {
 			inLog = append(inLog, r)
 		}
 	}
-	if len(inMemory) > 0 {
-		inLog = append(inLog, s.renewInMemory(ctx, inMemory)...)
-	}
 
-	// Submit all commands before waiting for any of them, so that they share their disk syncs.
-	proposals := make([]*proposal.Proposal, len(inLog))
-	for i, r := range inLog {
+	// Leases that are about to expire need the log, so their commands must not wait for the other renewals.
+	awaitFirst := s.renewInLog(ctx, inLog, becameOutdated)
+	rest := s.renewInMemory(ctx, inMemory)
+	awaitRest := s.renewInLog(ctx, rest, becameOutdated)
+	awaitFirst()
+	awaitRest()
+}
+
+// renewInLog submits all renewals at once, so that they share their disk syncs. await waits for their results.
+func (s *kvstore) renewInLog(ctx context.Context, renewals []*frontend.Renewal, becameOutdated <-chan struct{}) (await func()) {
+	proposals := make([]*proposal.Proposal, len(renewals))
+	for i, r := range renewals {
 		proposals[i], r.Err = s.submit(ctx, r.Command, becameOutdated)
 	}
-	for i, r := range inLog {
-		if r.Err == nil {
-			r.Result, r.Err = s.awaitResult(ctx, proposals[i], becameOutdated)
+	return func() {
+		for i, r := range renewals {
+			if r.Err == nil {
+				r.Result, r.Err = s.awaitResult(ctx, proposals[i], becameOutdated)
+			}
 		}
 	}
 }
@@ -261,6 +269,9 @@ func (s *kvstore) Renew(ctx context.Context, renewals []*frontend.Renewal) {
 // renewInMemory renews leases in the leader's memory. It returns the renewals that need a log entry after all, because
 // the lease or the leader has changed in the meantime.
 func (s *kvstore) renewInMemory(ctx context.Context, renewals []*frontend.Renewal) (inLog []*frontend.Renewal) {
+	if len(renewals) == 0 {
+		return nil
+	}
 	leases := make([]int64, len(renewals))
 	for i, r := range renewals {
 		leases[i] = r.Command.Lease

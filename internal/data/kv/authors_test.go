@@ -39,7 +39,7 @@ func TestAuthors(t *testing.T) {
 		}
 	}
 	expect("in the list", want)
-	apply(t, s, limitHistory(unlimited, 150))
+	apply(t, s, smallBlocks(150))
 	expect("in the archive", want)
 	apply(t, s, dropThrough(1))
 	expect("after a drop", want[:7])

@@ -3,6 +3,7 @@ package kv
 import (
 	"cmp"
 	"iter"
+	"math"
 	"slices"
 	"sort"
 
@@ -219,7 +220,7 @@ func (b *block) indexKeys() {
 	b.keys = &blockKeys{
 		numbers: make(map[string]int, len(b.bases)),
 		authors: make(map[string]int, len(b.authors)),
-		latest:  b.latest(b.last),
+		latest:  b.latest(),
 	}
 	for i, base := range b.bases {
 		b.keys.numbers[base.key()] = i
@@ -296,16 +297,36 @@ func (b *block) from(revision int64) iter.Seq[packedEvent] {
 	}
 }
 
-// latest returns the position of the latest event of each key up to a revision, or -1 if there is none.
-func (b *block) latest(to int64) []int {
+// latest returns the position of the latest event of each key.
+func (b *block) latest() []int {
 	all := slices.Repeat([]int{-1}, len(b.bases))
 	for e := range b.from(0) {
-		if e.revision > to {
-			break
-		}
 		all[e.key] = e.at
 	}
 	return all
+}
+
+// changedAfter returns the number of each key that has an event after a revision, together with the position of the
+// key's latest event up to that revision, or -1 if there is none.
+func (b *block) changedAfter(revision int64) iter.Seq2[int, int] {
+	return func(yield func(key, at int) bool) {
+		if revision < b.first { // all keys qualify, so there is no need to read the events
+			for key := range b.bases {
+				if !yield(key, -1) {
+					return
+				}
+			}
+			return
+		}
+
+		start := math.MaxInt // position of the first event after the revision
+		for e := range b.from(revision + 1) {
+			start = min(start, e.at)
+			if e.prev < start && !yield(e.key, e.prev) {
+				return
+			}
+		}
+	}
 }
 
 // ofKey returns the positions of the first and the last event of a key from a revision on, and whether there are any.

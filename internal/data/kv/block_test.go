@@ -128,7 +128,7 @@ func TestBlockClonesHaveTheirOwnPages(t *testing.T) {
 // Reading one version of a key does not unpack the others.
 func TestVersionsAreUnpackedOnDemand(t *testing.T) {
 	s := NewState()
-	apply(t, s, limitHistory(unlimited, 1000))
+	apply(t, s, smallBlocks(1000))
 	apply(t, s, slices.Repeat([]Command{put("k", "v")}, 100)...)
 	if n := testing.AllocsPerRun(10, func() {
 		s.History().Before("k", 2)
@@ -141,7 +141,7 @@ func TestVersionsAreUnpackedOnDemand(t *testing.T) {
 // A block stays until all of its revisions are dropped, but its dropped revisions must not be returned.
 func TestDropWithinBlock(t *testing.T) {
 	s := NewState()
-	apply(t, s, limitHistory(unlimited, 100))
+	apply(t, s, smallBlocks(100))
 	apply(t, s, put("k", "1"), put("k", "2"), put("k", "3"), dropThrough(1))
 	if b := s.history.archive.block(0); b.first != 1 || b.last != 2 {
 		t.Fatalf("the block has the revisions %d to %d", b.first, b.last)

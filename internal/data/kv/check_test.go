@@ -19,7 +19,7 @@ func full(t testing.TB) *State {
 	apply(t, s, idempotent("result", put("c", "4")))
 	apply(t, s, advanceClock(600_001, 7, 5))
 	apply(t, s, idempotent("waits", put("c", "5")), putTTL("own2", time.Hour, 6))
-	apply(t, s, limitHistory(unlimited, 400)) // archives the first revisions
+	apply(t, s, smallBlocks(400)) // archives the first revisions
 	return s
 }
 

@@ -405,7 +405,7 @@ func TestDropHistory(t *testing.T) {
 // archivedAndListed returns a state with its older events in several blocks, and one with the same events in a list.
 func archivedAndListed(t *testing.T) (archived, listed *State) {
 	archived, listed = NewState(), NewState()
-	apply(t, archived, limitHistory(20_000, 250)) // blocks have 500 bytes
+	apply(t, archived, smallBlocks(250))
 	for i := range 30 {
 		key, value := fmt.Sprint("k", i%2), strings.Repeat(fmt.Sprint(i), 30)
 		commands := []Command{put(key, value), then(opPut("a", value), opPut("b", "")), del(key)}
@@ -454,5 +454,24 @@ func TestArchiveReadsLikeList(t *testing.T) {
 		if got, want := read(archived.History(), from, 6), read(listed.History(), from, 6); got != want {
 			t.Fatalf("from revision %d:\n%s\nwant\n%s", from, got, want)
 		}
+	}
+}
+
+// smallBlocks limits the recent events to a size in bytes, and each block of the archive to twice that size.
+func smallBlocks(recent int64) Command { return limitHistory(80*recent, recent) }
+
+// A view of an archived revision unpacks only the keys that have changed since.
+func TestViewUnpacksOnlyChangedKeys(t *testing.T) {
+	s := NewState()
+	apply(t, s, limitHistory(unlimited, 0), put("ballast", strings.Repeat("v", 10_000))) // allows a larger block
+	apply(t, s, put("a", "1"), put("a", "2"), put("b", "1"), put("b", "2"))
+	v, err := s.View(s.Revision() - 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, _ := v.Get("a")
+	b, _ := v.Get("b")
+	if string(a.Value) != "2" || string(b.Value) != "1" || v.Rebuilt(2) != 0 {
+		t.Errorf("a=%s, b=%s; %d bytes were unpacked", a.Value, b.Value, v.Rebuilt(2))
 	}
 }

@@ -344,11 +344,14 @@ func (c *Command) Level() int { return c.operation().level }
 // such commands.
 func (c *Command) Grows() bool { return c.IdempotencyKey != nil || c.operation().grows(c) }
 
-// Changes returns the number of keys and leases that the command changed when it had this result, but at least 1. The
+// renewalsPerChange is the number of renewals in a clock advance that take about as long to apply as one put.
+const renewalsPerChange = 6
+
+// Changes returns the number of keys that the command changed when it had this result, but at least 1. The
 // time to apply a command depends on this number more than on the command's size. An operation of a transaction counts
-// even if it changed nothing.
+// even if it changed nothing, and a renewal in a clock advance counts as a fraction of a change.
 func (c *Command) Changes(result *Result) int64 {
-	changes := result.Deleted + int64(len(c.Advance.Renewed))
+	changes := result.Deleted + int64(len(c.Advance.Renewed)/renewalsPerChange)
 	if t := result.Txn; t != nil {
 		changes += max(t.Put+t.Deleted+t.Skipped, int64(len(t.Ops)))
 	}

@@ -141,7 +141,7 @@ func fullState(t testing.TB) *State {
 // archivedState has one small block.
 func archivedState(t testing.TB) *State {
 	s := NewState()
-	apply(t, s, limitHistory(unlimited, 150),
+	apply(t, s, smallBlocks(150),
 		put("a", "a long value"), put("b", "1"), put("c", "stays"), put("d", "is replaced later"),
 		put("a", "a longer value"), del("b"), put("a", "the last value"), put("d", "2"))
 	return s
@@ -150,7 +150,7 @@ func archivedState(t testing.TB) *State {
 // blocksState has blocks with several pages, in which keys were created, replaced, deleted and created again.
 func blocksState(t testing.TB) *State {
 	s := goldenState()
-	apply(t, s, limitHistory(4_800_000, 60_000)) // blocks have 120,000 bytes
+	apply(t, s, smallBlocks(60_000))
 	for i := range 9 {
 		large := strings.Repeat(fmt.Sprint(i), 30_000)
 		apply(t, s, put("a", large), put("b", fmt.Sprint(i)), put(fmt.Sprint("new", i), "1"), del("b"), put("b", "again"))

@@ -95,7 +95,7 @@ func (v *View) Prepare(stop func() error) error {
 	oldest := history.archive.find(v.revision + 1)
 	for i := history.archive.len() - 1; i >= oldest; i-- {
 		b := history.archive.block(i)
-		for key, at := range b.latest(v.revision) {
+		for key, at := range b.changedAfter(v.revision) {
 			r := b.recordAfter(key, at)
 			if r != b.bases[key] {
 				v.rebuilt.total += len(r)

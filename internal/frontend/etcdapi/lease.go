@@ -133,6 +133,7 @@ func (s *Server) renew(ctx context.Context, ids []int64) (responses []*pb.LeaseK
 		header := s.header(h.Revision())
 
 		responses = nil
+		var result kv.Result
 		for i, r := range s.renewAs(ctx, signed, ids) {
 			response := &pb.LeaseKeepAliveResponse{Header: header, ID: ids[i]}
 			switch {
@@ -140,14 +141,19 @@ func (s *Server) renew(ctx context.Context, ids []int64) (responses []*pb.LeaseK
 				return kv.Result{}, r.Err
 			case r.Result.Refused == kv.NotRefused:
 				response.TTL = int64(r.Result.Lease.TTL / time.Second)
-			case r.Result.Refused != kv.RefusedNoLease:
+			case r.Result.Refused == kv.RefusedNoLease:
+				result = r.Result // only for the audit log; the client gets a TTL of 0
+			default:
 				return r.Result, nil
 			}
 			responses = append(responses, response)
 		}
-		return kv.Result{}, nil
+		return result, nil
 	}
 	_, err = c.Execute(renewAll, &kv.Command{Op: kv.OpKeepAlive})
+	if errors.Is(err, errs.LeaseNotFound) {
+		return responses, nil
+	}
 	return responses, err
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -97,6 +98,17 @@ func TestRenewalWithoutLeader(t *testing.T) {
 	n.server.limits.DefaultTimeout = time.Millisecond
 	if responses, err := n.server.renew(directCall(t), []int64{1}); err == nil || len(responses) > 0 {
 		t.Errorf("got %v, %v", responses, err)
+	}
+}
+
+func TestAuditLogShowsFailedRenewal(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	var audit strings.Builder
+	n.server.access.Audit = &audit
+	responses, err := n.server.renew(directCall(t), []int64{2, 1})
+	if err != nil || len(responses) != 2 || !strings.Contains(audit.String(), "lease_not_found") {
+		t.Errorf("got %v, %v; audit log: %s", responses, err, &audit)
 	}
 }
 

@@ -261,12 +261,24 @@ func (ws *watchStream) release(w *oneWatch) {
 	delete(ws.mu.watches, w.id)
 	w.cursor.Unsubscribe()
 	ws.ready.Lock()
-	if i := slices.Index(ws.ready.watches, w); i >= 0 {
-		ws.ready.watches = slices.Delete(ws.ready.watches, i, i+1)
+	if w.ready {
+		ws.ready.watches = slices.DeleteFunc(ws.ready.watches, func(other *oneWatch) bool { return other == w })
 	}
 	ws.ready.Unlock()
 	ws.s.limits.Memory.Streams.Release(ws.c.Principal(), w.memory)
 	ws.s.access.Watches.Release(ws.c.Principal())
+}
+
+// releaseAll removes all watches. It first empties the queue of ready watches, which release would search each time.
+func (ws *watchStream) releaseAll() {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	ws.ready.Lock()
+	ws.ready.watches = nil
+	ws.ready.Unlock()
+	for _, w := range ws.mu.watches {
+		ws.release(w)
+	}
 }
 
 // isOpen reports whether a watch has not ended. Its ID may since have been given to another watch.
@@ -296,11 +308,7 @@ func (ws *watchStream) sendEvents() {
 		case <-recheck:
 			ws.endAllForbidden()
 		case <-ws.ctx.Done():
-			ws.mu.Lock()
-			defer ws.mu.Unlock()
-			for _, w := range ws.mu.watches {
-				ws.release(w)
-			}
+			ws.releaseAll()
 			return
 		}
 	}

@@ -538,7 +538,9 @@ func TestSnapshotsFollowTheChanges(t *testing.T) {
 		key := strconv.Itoa(i)
 		puts = append(puts, kv.Command{Op: kv.OpPut, Key: key, Lease: 1})
 		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: key})
-		leases = append(leases, int64(i+1))
+	}
+	for i := range int64(6 * keys) {
+		leases = append(leases, i+1)
 	}
 
 	for name, commands := range map[string][]kv.Command{
