@@ -1,8 +1,7 @@
 // Package host adapts this process to the machine that it runs on.
 //
 //	total.go     how much memory the process may use
-//	gc.go        how much it uses, and the garbage collector's settings: a small heap may grow by a fixed number of
-//	             bytes between collections instead of doubling
+//	gc.go        how much it uses, and the garbage collector's settings: the heap grows less than it would by default
 //	sysmon.go    fewer wake-ups of the Go runtime's monitor thread
 //	sdnotify.go  notifications to systemd
 package host
@@ -18,13 +17,14 @@ import (
 	"pontoon/internal/base/wait"
 )
 
-// Between two garbage collections, the heap may grow by a share of the live heap or by minGrowth, whichever is more.
-// Go's default is a share of 1, without such a minimum: a store of 200 MB would use 400 MB, and a store of 2 MB would
-// be collected every 2 MB. See docs/decisions/runtime.md for the rationale.
+// By default, Go lets the heap double between two garbage collections, so a store of 200 MB would use 400 MB. Here, the
+// heap grows by shareSmall of its size, up to maxSmallGrowth, or by shareServing of its size if that is more. See
+// docs/decisions/runtime.md for the rationale.
 const (
-	minGrowth    = 12 << 20 // bytes
-	shareLoading = 1.0      // nearly everything that is allocated during a start stays alive
-	shareServing = 0.25
+	maxSmallGrowth = 40 << 20 // bytes
+	shareSmall     = 0.75
+	shareLoading   = 1.0 // nearly everything that is allocated during a start stays alive
+	shareServing   = 0.25
 )
 
 const tuneInterval = 200 * time.Millisecond
@@ -82,8 +82,13 @@ func (g *Tuner) tune() {
 // percentFor returns the GC percentage for a live heap of this size. The runtime treats any heap below 4 MiB as 4 MiB.
 func percentFor(alive int64, share float64) int {
 	alive = max(alive, 4<<20)
-	growth := max(minGrowth, float64(alive)*share)
-	return int(growth * 100 / float64(alive))
+	return int(growth(alive, share) * 100 / alive)
+}
+
+// growth returns the number of bytes by which a live heap may grow until the next collection.
+func growth(alive int64, share float64) int64 {
+	small := min(float64(alive)*shareSmall, maxSmallGrowth)
+	return int64(max(small, float64(alive)*share))
 }
 
 // UsedMemory returns how many bytes of memory the Go runtime has obtained from the system and not returned.
@@ -98,7 +103,7 @@ func UsedMemory() int64 {
 // NextLiveHeap returns an upper bound on LiveHeap after the next collection, given the settings of Tuner.
 func NextLiveHeap() int64 {
 	alive := LiveHeap()
-	return alive + max(minGrowth, int64(float64(alive)*shareServing))
+	return alive + growth(alive, shareServing)
 }
 
 // LiveHeap returns how many bytes were alive after the last collection, including stacks and globals. Go's GC

@@ -14,13 +14,14 @@ func TestPercent(t *testing.T) {
 		share   float64
 		percent int
 	}{
-		{0, shareServing, 300}, // the same as for 4 MiB
-		{2 << 20, shareServing, 300},
-		{8 << 20, shareServing, 150},
-		{40 << 20, shareServing, 30},
+		{0, shareServing, 75}, // the same as for 4 MiB
+		{2 << 20, shareServing, 75},
+		{8 << 20, shareServing, 75},
+		{40 << 20, shareServing, 75},
+		{80 << 20, shareServing, 50},
 		{256 << 20, shareServing, 25},
 		{10 << 30, shareServing, 25},
-		{6 << 20, shareLoading, 200},
+		{20 << 20, shareLoading, 100},
 		{10 << 30, shareLoading, 100},
 	} {
 		if got := percentFor(tt.alive, tt.share); got != tt.percent {
@@ -39,11 +40,11 @@ func TestTuner(t *testing.T) {
 		g.tune()
 	}
 	g.Serving()
-	for _, mib := range []int64{400, 410, 37, 36, 260} {
+	for _, mib := range []int64{400, 410, 125, 120, 260} {
 		alive = mib << 20
 		g.tune()
 	}
-	if want := []int{300, 100, 25, 32, 25}; !slices.Equal(sets, want) {
+	if want := []int{100, 25, 32, 25}; !slices.Equal(sets, want) {
 		t.Errorf("set to %v, not %v", sets, want)
 	}
 }
