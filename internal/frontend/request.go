@@ -64,7 +64,7 @@ func (r *Request) WithDeadline() (context.Context, context.CancelFunc) {
 	return context.WithDeadline(context.WithoutCancel(r.Context), cmp.Or(r.Deadline, usual))
 }
 
-// InSlot admits the request for as long as f runs. Calls of Wait, Read and Execute in f share its slot.
+// InSlot admits the request for as long as f runs. Calls to Wait, Read and Execute in f share its slot.
 func (r *Request) InSlot(f func() error) error {
 	if r.admitted {
 		return f()

@@ -23,7 +23,7 @@ import (
 const (
 	maxSmallGrowth = 40 << 20 // bytes
 	shareSmall     = 0.75
-	shareLoading   = 1.0 // nearly everything that is allocated during a start stays alive
+	shareLoading   = 1.0 // nearly everything that is allocated during startup stays live
 	shareServing   = 0.25
 )
 

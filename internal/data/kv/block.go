@@ -306,7 +306,7 @@ func (b *block) latest() []int {
 	return all
 }
 
-// changedAfter returns the number of each key that has an event after a revision, together with the position of the
+// changedAfter returns the key number of each key that has an event after a revision, along with the position of the
 // key's latest event up to that revision, or -1 if there is none.
 func (b *block) changedAfter(revision int64) iter.Seq2[int, int] {
 	return func(yield func(key, at int) bool) {

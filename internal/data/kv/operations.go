@@ -347,7 +347,7 @@ func (c *Command) Grows() bool { return c.IdempotencyKey != nil || c.operation()
 // renewalsPerChange is the number of renewals in a clock advance that take about as long to apply as one put.
 const renewalsPerChange = 6
 
-// Changes returns the number of keys that the command changed when it had this result, but at least 1. The
+// Changes returns the number of keys that the command changed, given its result, but at least 1. The
 // time to apply a command depends on this number more than on the command's size. An operation of a transaction counts
 // even if it changed nothing, and a renewal in a clock advance counts as a fraction of a change.
 func (c *Command) Changes(result *Result) int64 {

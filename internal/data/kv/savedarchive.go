@@ -33,8 +33,8 @@ func (b *savedBlock) code(c *coder) {
 // omits its value here, and the reader replaces it with the complete record that follows, so that the two share memory
 // again.
 //
-// Each shared record was written by an event in its block. So they are in the order of the events, by revision and
-// key, and the reader can find them by a binary search. Looking each one up in the tree would take far longer.
+// Each shared record was written by an event in its block. Shared records are thus in event order, by revision and
+// key, and the reader can find them by binary search. Looking each one up in the tree would take far longer.
 type savedBase struct {
 	shared bool
 	bytes  []byte // the record; without its value if it is shared
@@ -139,7 +139,7 @@ func (p *archiveParts) addBase(saved savedBase) error {
 	return nil
 }
 
-// found must be called with each complete record in the snapshot. If r is a shared base record, it takes its place.
+// found must be called with each complete record in the snapshot. If r is a shared base record, r replaces the stub.
 func (p *archiveParts) found(r record) {
 	if p.missing == 0 || r == noRecord {
 		return

@@ -98,8 +98,8 @@ func (w *Watcher) OnEnd(f func()) {
 	w.notifyOwner()
 }
 
-// OnWake replaces the channel of Wake with a function, which it also calls once immediately. f must not block, or call
-// methods of the watcher. It may still run during Close. Do not use both OnWake and Wake.
+// OnWake replaces Wake's channel with a function, which it also calls once immediately. f must not block or call
+// the watcher's methods. f may still run during Close. Do not use both OnWake and Wake.
 func (w *Watcher) OnWake(f func()) {
 	w.mu.Lock()
 	w.mu.onWake = f

@@ -20,7 +20,7 @@ type eventMessage struct {
 	cache  *eventCache // Nil for events from the history, which other watches are unlikely to need.
 
 	fragments []fragment // The message is sent once for each of these.
-	current   fragment   // The one that is being sent.
+	current   fragment   // The fragment being sent.
 
 	// These belong to append. As local variables, they would be allocated for each message.
 	encoded []byte
@@ -30,7 +30,7 @@ type eventMessage struct {
 // fragment selects the events first to next-1 of an eventMessage.
 type fragment struct {
 	first, next int
-	size        int // close upper bound on the encoded size of these events
+	size        int // tight upper bound on the encoded size of these events
 }
 
 // load sets the events, and divides them into fragments. Unless the client accepts several, there is at most one.

@@ -26,7 +26,7 @@ const (
 )
 
 const (
-	maxRenewals  = 128     // of one stream that are made together
+	maxRenewals  = 128     // renewals from one stream that are executed together
 	renewalBytes = 2 << 10 // memory for a renewal: its command, proposal, result and response
 )
 
@@ -113,15 +113,15 @@ func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int
 	return err
 }
 
-// renew renews leases in a single call to the store. The responses have the order of ids, and end before the first
-// renewal that has failed.
+// renew renews leases in a single call to the store. The responses are in the order of ids, and stop before the first
+// failed renewal.
 func (s *Server) renew(ctx context.Context, ids []int64) (responses []*pb.LeaseKeepAliveResponse, err error) {
 	c, err := s.caller(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	// Execute treats the batch as one command, whose result is that of the first renewal that has failed. It may
+	// Execute treats the batch as one command, whose result is that of the first failed renewal. It may
 	// repeat the command with fresh credentials, which is safe because renewing a lease twice does no harm.
 	renewAll := func(ctx context.Context, signed *kv.Command) (kv.Result, error) {
 		// Take the header first: a lease may expire right after its renewal, at a revision that the client has not

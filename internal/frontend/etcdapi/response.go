@@ -38,7 +38,7 @@ const (
 // encoded bytes, because freeing that buffer is the only way in which gRPC reports that a response has been sent.
 type reply struct {
 	mem.SliceBuffer              // the encoded message
-	references      atomic.Int32 // that gRPC holds to the buffer
+	references      atomic.Int32 // number of references that gRPC holds to the buffer
 
 	message proto.Message
 	conn    *rpcConn

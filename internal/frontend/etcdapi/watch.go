@@ -31,7 +31,7 @@ import (
 
 const (
 	replayEvents  = 10_000  // events of the history to examine before other watches can send
-	replayBytes   = 1 << 20 // encoded size of the events at which a message of a replay is full
+	replayBytes   = 1 << 20 // encoded size of the events at which a replay message is full
 	maxReplays    = 4       // replays that read the history at the same time; more wait
 	queuedPerTurn = 64      // revisions that a watch takes from its queue before other watches can send
 	noWatch       = -1      // the ID that stands for all watches, or for none

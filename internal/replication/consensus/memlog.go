@@ -62,7 +62,7 @@ const (
 // logNeeds determines which entries stay in memory. The last three fields are log indexes.
 type logNeeds struct {
 	Keep     int64  // bytes of the newest entries to keep in any case, for followers that lag a little or restart
-	MaxLag   int64  // bytes to keep at most for recently active followers
+	MaxLag   int64  // maximum bytes to keep for recently active followers
 	Applied  uint64 // last applied entry; raft may still return later ones in a Ready
 	Snapshot uint64 // oldest snapshot that a follower is waiting for, receiving or installing
 	Lag      uint64 // last entry that all recently active followers have

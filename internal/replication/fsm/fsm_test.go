@@ -528,7 +528,7 @@ func TestSnapshotsFollowTheLog(t *testing.T) {
 	}
 }
 
-// A small entry counts with all its changes, because each of them takes time to replay.
+// Every change in a small entry counts, because each one takes time to replay.
 func TestSnapshotsFollowTheChanges(t *testing.T) {
 	const keys = 10
 	var puts []kv.Command
