@@ -150,13 +150,17 @@ func TestFlagsTakeEffect(t *testing.T) {
 func TestProcessGC(t *testing.T) {
 	t.Parallel()
 	s := harness.NewCluster(t, 1)
-	percent := func(gogc string) float64 {
-		s.Env = []string{"GOGC=" + gogc}
-		s.Start(1)
-		defer s.Kill(1)
-		return s.Procs[1].Metric("go_gc_gogc_percent")
-	}
-	if unset, set := percent(""), percent("77"); unset == 100 || set != 77 {
-		t.Errorf("the percentage is %v without GOGC, where Go's default is 100, and %v with GOGC=77", unset, set)
+	percent := func() float64 { return s.Procs[1].Metric("go_gc_gogc_percent") }
+
+	s.Env = []string{"GOGC="}
+	s.Start(1)
+	// The percentage is rounded down.
+	poll.Until(t, "the percentage for a small heap", func() bool { return percent() == 74 || percent() == 75 })
+	s.Kill(1)
+
+	s.Env = []string{"GOGC=77"}
+	s.Start(1)
+	if got := percent(); got != 77 {
+		t.Errorf("the percentage is %v with GOGC=77", got)
 	}
 }
