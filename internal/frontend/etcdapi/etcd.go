@@ -183,7 +183,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.UnaryInterceptor(s.unary),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
-			return s.runCall(ss.Context(), streamMethod(i.FullMethod, i.IsClientStream), func() error {
+			return s.runCall(ss.Context(), s.calls.streamMethod(i.FullMethod, i.IsClientStream), func() error {
 				return s.stream(&rpcStream{ServerStream: ss, s: s, pin: s.newPin(ss.Context())}, srv, h)
 			})
 		}),
@@ -207,10 +207,11 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 func (s *Server) addGRPC(d grpc.ServiceDesc) {
 	d.Methods = slices.Clone(d.Methods)
 	for i, m := range d.Methods {
+		method := s.calls.method(unaryKind, d.ServiceName, m.MethodName)
 		d.Methods[i].Handler = func(
 			_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor,
 		) (resp any, err error) {
-			err = s.runCall(ctx, method{unaryKind, d.ServiceName, m.MethodName}, func() (err error) {
+			err = s.runCall(ctx, method, func() (err error) {
 				resp, err = s.decodeAndServe(ctx, m, decode)
 				return err
 			})

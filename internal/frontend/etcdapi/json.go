@@ -80,7 +80,7 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 		}
 	}
 	for _, m := range d.Methods {
-		add(method{unaryKind, d.ServiceName, m.MethodName}, func(out *jsonStream) error {
+		add(s.calls.method(unaryKind, d.ServiceName, m.MethodName), func(out *jsonStream) error {
 			resp, err := s.decodeAndServe(out.ctx, m, func(m any) error {
 				if err := out.RecvMsg(m); !errors.Is(err, io.EOF) {
 					return err
@@ -94,7 +94,7 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 		})
 	}
 	for _, m := range d.Streams {
-		add(streamMethod("/"+d.ServiceName+"/"+m.StreamName, m.ClientStreams),
+		add(s.calls.streamMethod("/"+d.ServiceName+"/"+m.StreamName, m.ClientStreams),
 			func(out *jsonStream) error { return s.stream(out, s, m.Handler) })
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -46,30 +47,62 @@ func newCallMetrics(reg prometheus.Registerer) callMetrics {
 	}
 }
 
-// method holds the labels of a call.
-type method struct{ kind, service, name string }
+// method holds the labels and the time series of a gRPC method.
+type method struct {
+	kind, service, name string
+
+	// series looks up the time series once, because each lookup hashes all labels. It does so on first use, so that
+	// methods that are never called are not exported.
+	series func() methodSeries
+}
+
+// methodSeries are the time series that every successful call updates.
+type methodSeries struct {
+	started, succeeded prometheus.Counter
+	seconds            prometheus.Observer // nil for streams
+}
 
 const unaryKind = "unary"
 
-// streamMethod returns the labels of a stream. path is /SERVICE/METHOD.
-func streamMethod(path string, clientStreams bool) method {
+func (m *callMetrics) method(kind, service, name string) method {
+	lookUp := func() methodSeries {
+		series := methodSeries{
+			started:   m.started.WithLabelValues(kind, service, name),
+			succeeded: m.handled.WithLabelValues(kind, service, name, codes.OK.String()),
+		}
+		if kind == unaryKind {
+			series.seconds = m.seconds.WithLabelValues(kind, service, name)
+		}
+		return series
+	}
+	return method{kind: kind, service: service, name: name, series: sync.OnceValue(lookUp)}
+}
+
+// streamMethod returns the method of a stream. path is /SERVICE/METHOD.
+func (m *callMetrics) streamMethod(path string, clientStreams bool) method {
 	service, name, _ := strings.Cut(path[1:], "/")
 	if clientStreams {
-		return method{"bidi_stream", service, name}
+		return m.method("bidi_stream", service, name)
 	}
-	return method{"server_stream", service, name}
+	return m.method("server_stream", service, name)
 }
 
 // runCall runs a call, which must return an error with a gRPC status. It counts the call, and releases the memory for
 // its results.
 func (s *Server) runCall(ctx context.Context, of method, call func() error) error {
 	defer s.releaseResults(ctx)
-	s.calls.started.WithLabelValues(of.kind, of.service, of.name).Inc()
+	series := of.series()
+	series.started.Inc()
 	start := time.Now()
+
 	err := call()
-	s.calls.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
-	if of.kind == unaryKind {
-		s.calls.seconds.WithLabelValues(of.kind, of.service, of.name).Observe(time.Since(start).Seconds())
+	if err == nil {
+		series.succeeded.Inc()
+	} else {
+		s.calls.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
+	}
+	if series.seconds != nil {
+		series.seconds.Observe(time.Since(start).Seconds())
 	}
 	return err
 }
