@@ -1,7 +1,10 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.io.BufferedReader;
 import java.io.FileInputStream;
 import java.io.IOException;
+import java.io.InputStreamReader;
+import java.net.HttpURLConnection;
 import java.net.InetAddress;
 import java.net.URI;
 import java.net.URLEncoder;
@@ -10,28 +13,35 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpRequest.BodyPublishers;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
+import java.nio.file.Files;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
+import java.util.regex.Pattern;
+import javax.net.ssl.HttpsURLConnection;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
 
 /**
- * Reads, watches and locks keys in Pontoon, using only Java 11 or later.
+ * Reads, writes, watches and locks keys in Pontoon, using only Java 11 or later.
  *
  * <pre>
- * java Pontoon.java get KEY                 print the value of KEY
- * java Pontoon.java watch KEY               print the value of KEY, now and after each change
- * java Pontoon.java lock NAME COMMAND...    run COMMAND while holding the lock NAME
+ * java Pontoon.java get KEY                  print the value of KEY
+ * java Pontoon.java put KEY VALUE            set the value of KEY
+ * java Pontoon.java del KEY                  delete KEY
+ * java Pontoon.java update KEY COMMAND...    pipe the value through COMMAND; retry if KEY changes in the meantime
+ * java Pontoon.java watch PREFIX             print the keys with PREFIX and then each change, as lines of JSON
+ * java Pontoon.java lock NAME COMMAND...     run COMMAND while holding the lock NAME
  * </pre>
  *
  * Copy the parts that you need. PONTOON_ENDPOINTS has the client ports of the members. If they use TLS, set
@@ -42,6 +52,8 @@ public class Pontoon {
   static final String CA = System.getenv("PONTOON_CA"), TOKEN = System.getenv("PONTOON_TOKEN");
   static final int TTL = 10_000; // milliseconds until a lock is released if its holder dies
   static final String MISSING = "\"0\""; // the ETag of a key that does not exist
+  static final Set<Integer> RETRY_STATUSES = Set.of(429, 500, 502, 503, 504);
+  static final Pattern REVISION = Pattern.compile("\"revision\":(\\d+)");
 
   final List<String> members = new ArrayList<>();
   final AtomicInteger current = new AtomicInteger(); // the member to use, modulo their number
@@ -73,12 +85,12 @@ public class Pontoon {
    * Sends a request to the current member. If that fails, the next request uses another one. The timeout is in
    * milliseconds; headers are names, each followed by its value.
    */
-  HttpResponse<byte[]> send(String method, String path, String body, int timeout, String... headers)
+  HttpResponse<byte[]> send(String method, String path, byte[] body, int timeout, String... headers)
       throws IOException, InterruptedException {
     int used = current.get();
     var member = members.get(used % members.size());
     var request = HttpRequest.newBuilder(URI.create(member + path))
-        .method(method, body == null ? BodyPublishers.noBody() : BodyPublishers.ofString(body));
+        .method(method, body == null ? BodyPublishers.noBody() : BodyPublishers.ofByteArray(body));
     if (TOKEN != null) {
       request.header("Authorization", "Bearer " + TOKEN);
     }
@@ -89,7 +101,7 @@ public class Pontoon {
     String failure;
     try {
       var response = exchange.get(timeout, TimeUnit.MILLISECONDS);
-      if (response.statusCode() != 429 && response.statusCode() < 500) {
+      if (!RETRY_STATUSES.contains(response.statusCode())) {
         return response;
       }
       failure = "HTTP " + response.statusCode();
@@ -108,7 +120,7 @@ public class Pontoon {
    * Retries a request until a member responds. A write takes effect only once, because all attempts have the same
    * Idempotency-Key.
    */
-  HttpResponse<byte[]> call(String method, String path, String body, String... headers)
+  HttpResponse<byte[]> call(String method, String path, byte[] body, String... headers)
       throws IOException, InterruptedException {
     if (!method.equals("GET")) {
       headers = Arrays.copyOf(headers, headers.length + 2);
@@ -149,32 +161,95 @@ public class Pontoon {
     }
   }
 
-  /** Passes the value of a key to a function, now and after each change. It is null when the key has been deleted. */
-  public void watch(String key, Consumer<byte[]> use) throws IOException, InterruptedException {
-    for (var etag = MISSING; ; ) {
-      HttpResponse<byte[]> response;
-      try { // the response arrives when the key changes, or after 4 seconds
-        response = send("GET", pathOf(key), null, 6000, "Prefer", "wait=4", "If-None-Match", etag);
-      } catch (IOException e) {
-        Thread.sleep(100);
-        continue;
+  static void check(HttpResponse<byte[]> response) throws IOException {
+    if (response.statusCode() >= 300) {
+      throw rejected(response);
+    }
+  }
+
+  /** Sets the value of a key. */
+  public void put(String key, byte[] value) throws IOException, InterruptedException {
+    check(call("PUT", pathOf(key), value));
+  }
+
+  /** Deletes a key, if it exists. */
+  public void delete(String key) throws IOException, InterruptedException {
+    check(call("DELETE", pathOf(key), null));
+  }
+
+  /** Computes a new value from the old one. */
+  public interface Change {
+    byte[] apply(byte[] value) throws IOException, InterruptedException;
+  }
+
+  /** Changes a value without losing concurrent updates. A missing key counts as empty. */
+  public void update(String key, Change change) throws IOException, InterruptedException {
+    HttpResponse<byte[]> response;
+    do {
+      var old = call("GET", pathOf(key), null);
+      if (old.statusCode() == 404) {
+        response = call("PUT", pathOf(key), change.apply(new byte[0]), "If-None-Match", "*");
+      } else {
+        check(old);
+        response = call("PUT", pathOf(key), change.apply(old.body()), "If-Match", old.headers().firstValue("ETag").get());
       }
-      switch (response.statusCode()) {
-        case 200:
-          etag = response.headers().firstValue("ETag").get();
-          use.accept(response.body());
-          break;
-        case 304:
-          break;
-        case 404:
-          if (!etag.equals(MISSING)) {
-            etag = MISSING;
-            use.accept(null);
+    } while (response.statusCode() == 412);
+    check(response);
+  }
+
+  /** Prepares a watch request. Unlike HttpClient, HttpURLConnection has a timeout for pauses in a response. */
+  HttpURLConnection openWatch(String prefix, String lastRevision) throws IOException {
+    var member = members.get(current.get() % members.size());
+    var path = "/v1/watch?initial=true&progress=2s&prefix=" + URLEncoder.encode(prefix, UTF_8);
+    var connection = (HttpURLConnection) URI.create(member + path).toURL().openConnection();
+    if (connection instanceof HttpsURLConnection) {
+      ((HttpsURLConnection) connection).setSSLSocketFactory(http.sslContext().getSocketFactory());
+    }
+    connection.setConnectTimeout(2000);
+    connection.setReadTimeout(6000);
+    connection.setRequestProperty("Accept", "application/x-ndjson");
+    if (TOKEN != null) {
+      connection.setRequestProperty("Authorization", "Bearer " + TOKEN);
+    }
+    if (lastRevision != null) {
+      connection.setRequestProperty("Last-Event-ID", lastRevision);
+    }
+    return connection;
+  }
+
+  /**
+   * Passes JSON messages to a function: the keys with the prefix, in messages that have "initial" set, and then each
+   * change. After a long interruption, the watch starts over with all keys.
+   */
+  public void watch(String prefix, Consumer<String> use) throws IOException, InterruptedException {
+    for (String last = null; ; Thread.sleep(100)) { // last is the revision after which to resume
+      var connection = openWatch(prefix, last);
+      int status = 0;
+      try {
+        status = connection.getResponseCode();
+        var lines = new BufferedReader(new InputStreamReader(connection.getInputStream(), UTF_8));
+        for (var line = lines.readLine(); line != null; line = lines.readLine()) {
+          var revision = REVISION.matcher(line);
+          if (line.contains("\"compacted\":true")) {
+            last = null;
+          } else if (!line.contains("\"more\":true") && revision.find()) { // a long initial list is split
+            last = revision.group(1);
           }
-          break;
-        default:
-          throw rejected(response);
+          if (line.contains("\"events\":") || line.contains("\"initial\":true")) {
+            use.accept(line);
+          }
+        }
+      } catch (IOException e) {
+        if (status >= 400 && !RETRY_STATUSES.contains(status)) {
+          if (last == null) {
+            throw e;
+          }
+          last = null; // it is too late to resume
+        }
+      } finally {
+        connection.disconnect();
       }
+      current.incrementAndGet(); // the member ended the watch or is not responding
     }
   }
 
@@ -196,7 +271,7 @@ public class Pontoon {
       for (; ; ) {
         // The cluster starts to count the TTL later, but its clock may be slightly faster.
         deadline = now() + TTL * 9 / 10;
-        var response = call("PUT", path + "?ttl=" + TTL + "ms", holder, "If-None-Match", "*");
+        var response = call("PUT", path + "?ttl=" + TTL + "ms", holder.getBytes(UTF_8), "If-None-Match", "*");
         var etag = response.headers().firstValue("ETag").orElse(MISSING);
         if (response.statusCode() == 201) {
           fence = Long.parseLong(etag.replace("\"", ""));
@@ -245,34 +320,77 @@ public class Pontoon {
     }
   }
 
+  /** Runs a command with the given input, and returns its output. */
+  static byte[] pipe(byte[] input, List<String> command) throws IOException, InterruptedException {
+    var file = Files.write(Files.createTempFile("pontoon", null), input);
+    try {
+      var process = new ProcessBuilder(command)
+          .redirectInput(file.toFile())
+          .redirectError(ProcessBuilder.Redirect.INHERIT)
+          .start();
+      var output = process.getInputStream().readAllBytes();
+      if (process.waitFor() != 0) {
+        throw new IOException(command.get(0) + " failed");
+      }
+      return output;
+    } finally {
+      Files.delete(file);
+    }
+  }
+
+  /** Runs a command while holding a lock, and returns its exit code. Kills the command if the lock is lost. */
+  int runLocked(String name, List<String> command) throws IOException, InterruptedException {
+    try (var lock = new Lock(name)) {
+      var builder = new ProcessBuilder(command).inheritIO();
+      builder.environment().put("PONTOON_FENCE", String.valueOf(lock.fence));
+      var process = builder.start();
+      while (!process.waitFor(50, TimeUnit.MILLISECONDS)) {
+        if (!lock.isHeld()) {
+          process.destroyForcibly();
+        }
+      }
+      return process.exitValue();
+    }
+  }
+
+  static void usage() {
+    System.err.println("usage: Pontoon.java get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | "
+        + "watch PREFIX | lock NAME COMMAND...");
+    System.exit(2);
+  }
+
+  void run(String command, String key, List<String> args) throws IOException, InterruptedException {
+    if (command.equals("get") && args.isEmpty()) {
+      var value = get(key);
+      if (value == null) {
+        throw new IOException("key not found");
+      }
+      System.out.write(value);
+      System.out.flush();
+    } else if (command.equals("put") && args.size() == 1) {
+      put(key, args.get(0).getBytes(UTF_8));
+    } else if (command.equals("del") && args.isEmpty()) {
+      delete(key);
+    } else if (command.equals("update") && !args.isEmpty()) {
+      update(key, value -> pipe(value, args));
+    } else if (command.equals("watch") && args.isEmpty()) {
+      watch(key, System.out::println);
+    } else if (command.equals("lock") && !args.isEmpty()) {
+      System.exit(runLocked(key, args));
+    } else {
+      usage();
+    }
+  }
+
   public static void main(String[] args) throws Exception {
-    var pontoon = new Pontoon();
-    switch (args[0]) {
-      case "get":
-        var value = pontoon.get(args[1]);
-        if (value == null) {
-          System.exit(1);
-        }
-        System.out.write(value);
-        System.out.flush();
-        break;
-      case "watch":
-        pontoon.watch(args[1], v -> System.out.println(v == null ? "(deleted)" : new String(v, UTF_8)));
-        break;
-      case "lock":
-        int code;
-        try (var lock = pontoon.new Lock(args[1])) {
-          var command = new ProcessBuilder(Arrays.copyOfRange(args, 2, args.length)).inheritIO();
-          command.environment().put("PONTOON_FENCE", String.valueOf(lock.fence));
-          var process = command.start();
-          while (!process.waitFor(50, TimeUnit.MILLISECONDS)) {
-            if (!lock.isHeld()) {
-              process.destroyForcibly();
-            }
-          }
-          code = process.exitValue();
-        }
-        System.exit(code);
+    if (args.length < 2) {
+      usage();
+    }
+    try {
+      new Pontoon().run(args[0], args[1], List.of(args).subList(2, args.length));
+    } catch (IOException e) {
+      System.err.println(e.getMessage());
+      System.exit(1);
     }
   }
 }

@@ -1,12 +1,15 @@
-// Reads, watches and locks keys in Pontoon, using only Node.js 18 or later.
+// Reads, writes, watches and locks keys in Pontoon, using only Node.js 18 or later.
 //
-//   node pontoon.mjs get KEY                 print the value of KEY
-//   node pontoon.mjs watch PREFIX            print all keys with PREFIX, now and after each change
-//   node pontoon.mjs lock NAME COMMAND...    run COMMAND while holding the lock NAME
+//   node pontoon.mjs get KEY                  print the value of KEY
+//   node pontoon.mjs put KEY VALUE            set the value of KEY
+//   node pontoon.mjs del KEY                  delete KEY
+//   node pontoon.mjs update KEY COMMAND...    pipe the value through COMMAND; retry if KEY changes in the meantime
+//   node pontoon.mjs watch PREFIX             print the keys with PREFIX and then each change, as lines of JSON
+//   node pontoon.mjs lock NAME COMMAND...     run COMMAND while holding the lock NAME
 //
 // Copy the parts that you need. PONTOON_ENDPOINTS has the client ports of the members. If they use TLS, set
 // PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
-import { spawn } from "node:child_process"
+import { spawn, spawnSync } from "node:child_process"
 import { randomUUID } from "node:crypto"
 import { readFileSync } from "node:fs"
 import http from "node:http"
@@ -19,6 +22,7 @@ const ca = PONTOON_CA && readFileSync(PONTOON_CA)
 const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")
   .map(member => member.includes("://") ? member : `http${ca ? "s" : ""}://${member}`)
 const TTL = 10_000 // milliseconds until a lock is released if its holder dies
+const RETRY_STATUSES = [429, 500, 502, 503, 504]
 
 // send sends a request to the first member, and returns the response. If the member fails, send moves it to the end of
 // the list. The timeout applies to each pause. (fetch has no such timeout, and no option for the CA certificate.)
@@ -31,7 +35,7 @@ async function send(method, path, { headers, body, timeout = 2000 } = {}) {
       request.on("timeout", () => request.destroy(new Error("no response")))
       request.on("error", reject)
       request.on("response", response => {
-        if (response.statusCode !== 429 && response.statusCode < 500) return resolve(response)
+        if (!RETRY_STATUSES.includes(response.statusCode)) return resolve(response)
         request.destroy(new Error(`HTTP ${response.statusCode}`))
       })
       request.end(body)
@@ -70,6 +74,28 @@ export async function get(key) {
   return status === 200 ? body : undefined
 }
 
+// put sets a key to a string or a Buffer.
+export async function put(key, value) {
+  await call("PUT", pathOf(key), { body: value })
+}
+
+// del deletes a key, if it exists.
+export async function del(key) {
+  await call("DELETE", pathOf(key))
+}
+
+// update replaces a value with change(value), without losing concurrent updates. A missing key counts as empty.
+export async function update(key, change) {
+  for (;;) {
+    const old = await call("GET", pathOf(key), { accept: [404] })
+    const exists = old.status === 200
+    const headers = exists ? { "If-Match": old.headers.etag } : { "If-None-Match": "*" }
+    const body = await change(exists ? old.body : Buffer.alloc(0))
+    const { status } = await call("PUT", pathOf(key), { headers, body, accept: [412] })
+    if (status !== 412) return
+  }
+}
+
 async function* linesOf(response) {
   let rest = ""
   for await (const text of response.setEncoding("utf8")) {
@@ -79,25 +105,25 @@ async function* linesOf(response) {
   }
 }
 
-// watch yields all keys with the prefix as an object, now and after each change.
+// watch yields the keys with the prefix, in messages that have "initial" set, and then each change. After a long
+// interruption, it starts over with all keys.
 export async function* watch(prefix) {
   const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`
-  for (let keys = {}, last; ; await sleep(100)) {
+  for (let last; ; await sleep(100)) { // last is the revision after which to resume
     const member = members[0]
     try {
       const response = await send("GET", path, { headers: last && { "Last-Event-ID": last }, timeout: 6000 })
-      const ok = response.statusCode === 200
-      if (!ok && !last) throw new Rejected(await read(response))
-      if (!ok || !last) [keys, last] = [{}, undefined] // start over if it is too late to resume
-      for await (const line of ok ? linesOf(response) : []) {
+      if (response.statusCode !== 200) {
+        const reason = await read(response)
+        if (!last) throw new Rejected(reason)
+        last = undefined // it is too late to resume
+        continue
+      }
+      for await (const line of linesOf(response)) {
         const change = JSON.parse(line)
-        for (const { type, entry } of change.events ?? []) {
-          if (type === "put") keys[entry.key] = entry.value ?? entry.value_b64
-          else delete keys[entry.key]
-        }
-        if (change.more) continue // a long initial list is split
-        last = change.compacted ? undefined : change.revision
-        if (change.events || change.initial) yield keys
+        if (change.compacted) last = undefined
+        else if (!change.more) last = change.revision // a long initial list is split
+        if (change.events || change.initial) yield change
       }
     } catch (error) {
       if (error instanceof Rejected) throw error
@@ -144,16 +170,45 @@ export async function lock(name, work) {
   }
 }
 
-const [command, key, ...args] = process.argv.slice(2)
-if (command === "get") {
-  const value = await get(key)
-  if (value) process.stdout.write(value)
-  else process.exitCode = 1
-} else if (command === "watch") {
-  for await (const keys of watch(key)) console.log(JSON.stringify(keys))
-} else if (command === "lock") {
-  process.exitCode = await lock(key, (fence, lost) => new Promise((resolve, reject) => {
+// pipe runs a command with the given input, and returns its output.
+function pipe(input, [program, ...args]) {
+  const { status, stdout, error } = spawnSync(program, args, { input, stdio: ["pipe", "pipe", "inherit"], maxBuffer: Infinity })
+  if (status !== 0) throw error ?? new Error(`${program} failed`)
+  return stdout
+}
+
+// runLocked runs a command while holding a lock, and returns its exit code. It kills the command if the lock is lost.
+function runLocked(name, [program, ...args]) {
+  return lock(name, (fence, lost) => new Promise((resolve, reject) => {
     const options = { env: { ...process.env, PONTOON_FENCE: fence }, stdio: "inherit", signal: lost, killSignal: "SIGKILL" }
-    spawn(args[0], args.slice(1), options).on("error", reject).on("exit", code => resolve(code ?? 1))
+    spawn(program, args, options).on("error", reject).on("exit", code => resolve(code ?? 1))
   }))
 }
+
+async function main(command, ...args) {
+  const [key, ...rest] = args
+  if (command === "get" && args.length === 1) {
+    const value = await get(key)
+    if (!value) throw new Error("key not found")
+    process.stdout.write(value)
+  } else if (command === "put" && args.length === 2) {
+    await put(key, rest[0])
+  } else if (command === "del" && args.length === 1) {
+    await del(key)
+  } else if (command === "update" && args.length >= 2) {
+    await update(key, value => pipe(value, rest))
+  } else if (command === "watch" && args.length === 1) {
+    for await (const change of watch(key)) console.log(JSON.stringify(change))
+  } else if (command === "lock" && args.length >= 2) {
+    process.exitCode = await runLocked(key, rest)
+  } else {
+    console.error("usage: pontoon.mjs get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | " +
+      "watch PREFIX | lock NAME COMMAND...")
+    process.exitCode = 2
+  }
+}
+
+main(...process.argv.slice(2)).catch(error => {
+  console.error(error.message)
+  process.exitCode = 1
+})

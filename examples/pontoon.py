@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""Reads, watches and locks keys in Pontoon, using only Python's standard library.
+"""Reads, writes, watches and locks keys in Pontoon, using only Python's standard library.
 
-    pontoon.py get KEY                 print the value of KEY
-    pontoon.py watch PREFIX            print all keys with PREFIX, now and after each change
-    pontoon.py lock NAME COMMAND...    run COMMAND while holding the lock NAME
-    pontoon.py register KEY VALUE      keep KEY in the store while this is running
+    pontoon.py get KEY                  print the value of KEY
+    pontoon.py put KEY VALUE            set the value of KEY
+    pontoon.py del KEY                  delete KEY
+    pontoon.py update KEY COMMAND...    pipe the value through COMMAND; retry if KEY changes in the meantime
+    pontoon.py watch PREFIX             print the keys with PREFIX and then each change, as lines of JSON
+    pontoon.py lock NAME COMMAND...     run COMMAND while holding the lock NAME
 
 Copy the parts that you need. PONTOON_ENDPOINTS has the client ports of the members. If they use TLS, set
 PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
@@ -32,6 +34,7 @@ HTTP = urllib.request.build_opener(
     urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=CA)),
 )
 TTL = 10  # seconds until a lock is released if its holder dies
+RETRY_STATUSES = 429, 500, 502, 503, 504
 NO_RESPONSE = OSError, http.client.HTTPException
 
 
@@ -44,7 +47,7 @@ def send(method, path, body=None, timeout=2, **headers):
     try:
         return HTTP.open(request, timeout=timeout)
     except urllib.error.HTTPError as response:
-        if response.code != 429 and response.code < 500:
+        if response.code not in RETRY_STATUSES:
             return response
         failure = response
     except NO_RESPONSE as e:
@@ -74,41 +77,65 @@ def call(method, path, body=None, accept=(), **headers):
             time.sleep(0.1)
 
 
+def path_of(key):
+    return "/v1/kv/" + quote(key, safe="")
+
+
 def get(key):
     """Returns the value of a key, or None if the key does not exist."""
-    status, _, value = call("GET", f"/v1/kv/{quote(key)}", accept=[404])
+    status, _, value = call("GET", path_of(key), accept=[404])
     return value if status == 200 else None
 
 
+def put(key, value):
+    """Sets a key to a value of type bytes."""
+    call("PUT", path_of(key), value)
+
+
+def delete(key):
+    """Deletes a key, if it exists."""
+    call("DELETE", path_of(key))
+
+
+def update(key, change):
+    """Replaces a value with change(value), without losing concurrent updates. A missing key counts as empty."""
+    while True:
+        status, headers, value = call("GET", path_of(key), accept=[404])
+        if status == 404:
+            value = b""
+            unchanged = {"If_None_Match": "*"}
+        else:
+            unchanged = {"If_Match": headers["ETag"]}
+        status, _, _ = call("PUT", path_of(key), change(value), accept=[412], **unchanged)
+        if status != 412:
+            return
+
+
 def watch(prefix):
-    """Yields all keys with the prefix as a dict, now and after each change."""
-    keys, last = {}, {}
+    """Yields the keys with the prefix, in messages that have "initial" set, and then each change.
+
+    After a long interruption, the watch starts over with all keys.
+    """
+    path = f"/v1/watch?prefix={quote(prefix)}&initial=true&progress=2s"
+    resume = {}
     while True:
         member = MEMBERS[0]
-        try:
-            path = f"/v1/watch?prefix={quote(prefix)}&initial=true&progress=2s"
-            with send("GET", path, timeout=6, **last) as stream:
-                if stream.status != 200 and not last:
+        with contextlib.suppress(*NO_RESPONSE), send("GET", path, timeout=6, **resume) as stream:
+            if stream.status != 200:
+                if not resume:
                     raise RuntimeError(stream.read().decode())
-                if stream.status != 200 or not last:  # start over if it is too late to resume
-                    keys, last = {}, {}
-                for line in stream if stream.status == 200 else ():
-                    change = json.loads(line)
-                    if change.get("compacted"):
-                        last = {}
-                        break
-                    for event in change.get("events", ()):
-                        entry = event["entry"]
-                        if event["type"] == "put":
-                            keys[entry["key"]] = entry.get("value", entry.get("value_b64"))
-                        else:
-                            keys.pop(entry["key"], None)
-                    if not change.get("more"):  # a long initial list is split
-                        last = {"Last_Event_ID": str(change["revision"])}
-                        if "events" in change or "initial" in change:
-                            yield keys
-        except NO_RESPONSE:
-            pass
+                resume = {}  # it is too late to resume
+                continue
+            for line in stream:
+                if not line.endswith(b"\n"):  # the connection broke
+                    break
+                change = json.loads(line)
+                if change.get("compacted"):
+                    resume = {}
+                elif not change.get("more"):  # a long initial list is split
+                    resume = {"Last_Event_ID": str(change["revision"])}
+                if "events" in change or "initial" in change:
+                    yield change
         if MEMBERS[0] == member:  # it ended the watch or is not responding
             MEMBERS.append(MEMBERS.pop(0))
         time.sleep(0.1)
@@ -119,7 +146,7 @@ class Lease:
 
     def __init__(self, key, value, **conditions):
         sent = time.monotonic()
-        path = f"/v1/kv/{quote(key)}?ttl={TTL}s"
+        path = f"{path_of(key)}?ttl={TTL}s"
         status, headers, _ = call("PUT", path, value.encode(), accept=[412], **conditions)
         self.etag, self.id = headers["ETag"], headers["Kv-Lease"]
         # The cluster starts to count the TTL later, but its clock may be slightly faster.
@@ -143,8 +170,7 @@ class Lease:
                 pause = 0.1
 
     def __enter__(self):
-        self.keeper = threading.Thread(target=self.keep_alive, daemon=True)
-        self.keeper.start()
+        threading.Thread(target=self.keep_alive, daemon=True).start()
         return self
 
     def __exit__(self, *_):
@@ -160,45 +186,58 @@ def lock(name):
         if lease.held():
             return lease
         try:  # wait for a change, for up to 5 seconds
-            send("GET", f"/v1/kv/{quote(name)}", timeout=8, Prefer="wait=5", If_None_Match=lease.etag).close()
+            send("GET", path_of(name), timeout=8, Prefer="wait=5", If_None_Match=lease.etag).close()
         except NO_RESPONSE:
             time.sleep(0.1)
 
 
+def run_locked(name, command):
+    """Runs a command while holding a lock, and returns its exit code. Kills the command if the lock is lost."""
+    with lock(name) as lease:
+        # The fencing token increases with each holder. Writes to other systems should contain it, so that they can
+        # reject previous holders. For writes to Pontoon, use a transaction with this condition:
+        # {"key": NAME, "create_revision": TOKEN}
+        process = subprocess.Popen(command, env={**os.environ, "PONTOON_FENCE": lease.etag.strip('"')})
+        try:
+            while process.poll() is None and lease.held():
+                time.sleep(0.05)
+        finally:
+            process.kill()  # has no effect if the process has exited
+        return process.wait()
+
+
+def usage():
+    print("usage: pontoon.py get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | "
+          "watch PREFIX | lock NAME COMMAND...", file=sys.stderr)
+    sys.exit(2)
+
+
 def main(command, key, *args):
-    if command == "get":
+    if command == "get" and not args:
         value = get(key)
         if value is None:
-            sys.exit(f"there is no key {key}")
+            sys.exit("key not found")
         sys.stdout.buffer.write(value)
-    elif command == "watch":
-        for keys in watch(key):
-            print(json.dumps(keys, sort_keys=True), flush=True)
-    elif command == "lock":
-        with lock(key) as lease:
-            # The fencing token increases with each holder. Writes to other systems should contain it, so that they
-            # can reject previous holders. For writes to Pontoon, use a transaction with this condition:
-            # {"key": NAME, "create_revision": TOKEN}
-            process = subprocess.Popen(args, env={**os.environ, "PONTOON_FENCE": lease.etag.strip('"')})
-            try:
-                while process.poll() is None and lease.held():
-                    time.sleep(0.05)
-            finally:
-                process.kill()  # has no effect if the process has ended
-            return process.wait()
-    elif command == "register":
-        while True:  # again after an outage that was longer than the TTL
-            try:
-                with Lease(key, *args) as lease:
-                    lease.keeper.join()
-                failure = "the lease has ended"
-            except NO_RESPONSE as e:
-                failure = e
-            print(f"{key} is not registered; retrying: {failure}", file=sys.stderr, flush=True)
+    elif command == "put" and len(args) == 1:
+        put(key, os.fsencode(args[0]))
+    elif command == "del" and not args:
+        delete(key)
+    elif command == "update" and args:
+        update(key, lambda value: subprocess.check_output(args, input=value))
+    elif command == "watch" and not args:
+        for change in watch(key):
+            print(json.dumps(change, separators=(",", ":")), flush=True)
+    elif command == "lock" and args:
+        sys.exit(run_locked(key, args))
+    else:
+        usage()
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # releases the lock
     if len(sys.argv) < 3:
-        sys.exit(__doc__)
-    sys.exit(main(*sys.argv[1:]))
+        usage()
+    try:
+        main(*sys.argv[1:])
+    except (OSError, RuntimeError, subprocess.CalledProcessError) as error:
+        sys.exit(str(error))

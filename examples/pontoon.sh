@@ -1,15 +1,18 @@
 #!/usr/bin/env bash
-# Reads, watches and locks keys in Pontoon, using only curl 7.84 or later.
+# Reads, writes, watches and locks keys in Pontoon, using only curl 7.84 or later.
 #
-#   pontoon.sh get KEY                      print the value of KEY
-#   pontoon.sh watch KEY FILE [COMMAND...]  write KEY to FILE, and run COMMAND, now and after each change
-#   pontoon.sh lock NAME COMMAND...         run COMMAND while holding the lock NAME
-#   pontoon.sh register KEY VALUE           keep KEY in the store while this is running
+#   pontoon.sh get KEY                  print the value of KEY
+#   pontoon.sh put KEY VALUE            set the value of KEY
+#   pontoon.sh del KEY                  delete KEY
+#   pontoon.sh update KEY COMMAND...    pipe the value through COMMAND; retry if KEY changes in the meantime
+#   pontoon.sh watch PREFIX             print the keys with PREFIX and then each change, as lines of JSON
+#   pontoon.sh lock NAME COMMAND...     run COMMAND while holding the lock NAME
 #
 # Copy the parts that you need. PONTOON_ENDPOINTS has the client ports of the members. If they use TLS, set
 # PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
 set -u
-stop=
+BODY=$(mktemp) && VALUE=$(mktemp) || exit 1 # files for the latest response and for a new value
+trap 'rm -f "$BODY" "$VALUE"' EXIT
 
 # curl without a proxy. The token is not on the command line, where other users could read it.
 curl() {
@@ -22,44 +25,110 @@ curl() {
 }
 IFS=, read -ra MEMBERS <<<"${PONTOON_ENDPOINTS:-127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380}"
 
-# call CURL_ARGUMENTS... PATH: retries a request until a member responds, and prints status, ETag and lease.
-# A write takes effect only once, because all attempts have the same Idempotency-Key.
-call() {
-  local i response key="Idempotency-Key: $(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
-  for ((i = 0; i < 100; i++)); do
-    response=$(curl -s -m 2 -o /dev/null -w '%{http_code} %header{etag} %header{kv-lease}' -H "$key" \
-      "${@:1:$#-1}" "${MEMBERS[i % ${#MEMBERS[@]}]}${!#}")
-    case $response in 000* | 429* | 5*) sleep 0.1 ;; *) echo "$response"; return ;; esac
-  done
-  echo "no member is responding" >&2
-  return 1
+fail() {
+  echo "$1" >&2
+  exit 1
 }
+
+# retryable STATUS: succeeds if a retry, possibly on another member, may succeed.
+retryable() { [[ $1 =~ ^(429|500|502|503|504)$ ]]; }
+
+# call CURL_ARGUMENTS... PATH: retries a request until a member responds. It sets STATUS, ETAG and LEASE, and writes the
+# file $BODY. A write takes effect only once, because all attempts have the same Idempotency-Key.
+call() {
+  local i response deadline=$((SECONDS + 10))
+  if [[ $1 = -X ]]; then
+    set -- -H "Idempotency-Key: $(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')" "$@"
+  fi
+  for ((i = 0; SECONDS <= deadline; i++)); do
+    if response=$(curl -s -m 2 -o "$BODY" -w '%{http_code} %header{etag} %header{kv-lease}' \
+      "${@:1:$#-1}" "${MEMBERS[i % ${#MEMBERS[@]}]}${!#}"); then
+      read -r STATUS ETAG LEASE <<<"$response"
+      retryable "$STATUS" || return 0
+    fi
+    sleep 0.1
+  done
+  fail "no member is responding"
+}
+
+# check: exits unless the latest call succeeded.
+check() { [[ $STATUS = 2* ]] || fail "HTTP $STATUS: $(<"$BODY")"; }
 
 # encode KEY: percent-encodes a key.
 encode() { printf %s "$1" | od -An -v -tx1 | tr -d ' \n' | sed 's/../%&/g'; }
 
-rejected() { [[ $1 ]] && echo "the cluster rejected the request: HTTP $1" >&2; exit 1; }
-
 get() {
-  local member status file
-  file=$(mktemp) # because a response can be incomplete
-  for member in "${MEMBERS[@]}"; do
-    status=$(curl -s -m 5 -o "$file" -w '%{http_code}' "$member/v1/kv/$(encode "$1")") &&
-      [[ $status != 429 && $status != 5* ]] && break
-  done
-  [[ $status = 200 ]] && cat "$file"
-  rm "$file"
-  [[ $status = 200 ]] || rejected "$status"
+  call "/v1/kv/$(encode "$1")"
+  check
+  cat "$BODY"
 }
 
-# keep_alive LEASE START PROCESS: renews a lease until the process has ended or the lease may be lost. START is
+put() {
+  call -X PUT --data-raw "$2" "/v1/kv/$(encode "$1")"
+  check
+}
+
+del() {
+  call -X DELETE "/v1/kv/$(encode "$1")"
+  check
+}
+
+# update writes only if the key is unchanged, so no concurrent update is lost. A missing key counts as empty.
+update() {
+  local path unchanged
+  path=/v1/kv/$(encode "$1")
+  shift
+  while :; do
+    call "$path"
+    if [[ $STATUS = 404 ]]; then
+      unchanged='If-None-Match: *'
+      : >"$BODY"
+    else
+      check
+      unchanged="If-Match: $ETAG"
+    fi
+    command "$@" <"$BODY" >"$VALUE" || fail "$1 failed"
+    call -X PUT -H "$unchanged" --data-binary "@$VALUE" "$path"
+    [[ $STATUS = 412 ]] || break
+  done
+  check
+}
+
+# watch prints the keys in messages that have "initial" set, and then each change. After a long interruption, it starts
+# over with all keys.
+watch() {
+  local path line status i
+  local last= # the revision after which to resume; curl omits an empty header
+  path="/v1/watch?prefix=$(encode "$1")&initial=true&progress=2s"
+  for ((i = 0; ; i++)); do
+    status=
+    while read -r -t 6 line; do
+      case $line in
+        HTTP/*) read -r _ status _ <<<"$line" ;;
+        *'"compacted":true'*) last= ;;
+        *'"more":true'*) ;; # a long initial list is split
+        *) [[ $line =~ ^\{\"revision\":([0-9]+) ]] && last=${BASH_REMATCH[1]} ;;
+      esac
+      case $line in
+        *'"events":'* | *'"initial":true'*) printf '%s\n' "$line" ;;
+      esac
+    done < <(curl -siN --connect-timeout 6 --speed-time 6 -H "Last-Event-ID:$last" "${MEMBERS[i % ${#MEMBERS[@]}]}$path")
+    if [[ $status && $status != 200 ]] && ! retryable "$status"; then
+      [[ $last ]] || fail "the cluster rejected the watch: HTTP $status"
+      last= # it is too late to resume
+    fi
+    sleep 0.1
+  done
+}
+
+# keep_alive LEASE START PROCESS: renews a lease until the process has exited or the lease may be lost. START is
 # $SECONDS before the lease was created. A renewal lasts for 10 s: 6 until the last attempt, 2 for that, and 1 for
 # rounding.
 keep_alive() {
   local start=$2 sent status i=0
-  while ((SECONDS - start < 6)) && kill -0 "$3" 2>/dev/null && [[ ! $stop ]]; do
+  while ((SECONDS - start < 6)) && kill -0 "$3" 2>/dev/null; do
     if ((SECONDS - start < 3)); then
-      sleep 0.5 >/dev/null & wait $! # "wait" can be interrupted by a trap
+      sleep 0.5
       continue
     fi
     sent=$SECONDS
@@ -73,62 +142,42 @@ keep_alive() {
 }
 
 lock() {
-  local key start status etag lease command
+  local key start status command
   key=$(encode "$1")
   shift
   while
     start=$SECONDS
-    read -r status etag lease < <(call -X PUT -H 'If-None-Match: *' -d "$HOSTNAME" "/v1/kv/$key?ttl=10s")
-    [[ $status = 412 ]]
+    call -X PUT -H 'If-None-Match: *' -d "$HOSTNAME" "/v1/kv/$key?ttl=10s"
+    [[ $STATUS = 412 ]]
   do # the lock is taken: wait for a change, for up to 5 seconds
-    curl -s -m 8 -o /dev/null -H 'Prefer: wait=5' -H "If-None-Match: $etag" \
+    curl -s -m 8 -o /dev/null -H 'Prefer: wait=5' -H "If-None-Match: $ETAG" \
       "${MEMBERS[RANDOM % ${#MEMBERS[@]}]}/v1/kv/$key" || sleep 0.1
   done
-  [[ $status = 201 ]] || rejected "$status"
+  check
   # The fencing token increases with each holder. Writes to other systems should contain it, so that they can
   # reject previous holders. For writes to Pontoon, use a transaction with this condition:
   # {"key": NAME, "create_revision": TOKEN}
-  PONTOON_FENCE=${etag//\"/} "$@" &
+  PONTOON_FENCE=${ETAG//\"/} "$@" &
   command=$!
   trap 'kill $command' TERM INT
-  (trap - TERM INT; keep_alive "$lease" "$start" $command; kill -9 $command) >/dev/null 2>&1 &
+  (trap - TERM INT; keep_alive "$LEASE" "$start" $command; kill -9 $command) >/dev/null 2>&1 &
   while kill -0 $command 2>/dev/null; do wait $command; done # a trap interrupts "wait"
   wait $command
   status=$?
-  call -X DELETE "/v1/leases/$lease" >/dev/null
+  (call -X DELETE "/v1/leases/$LEASE") # if this fails, the lease expires after its TTL
   return $status
 }
 
-register() {
-  local start status etag lease
-  trap 'stop=yes' TERM INT
-  until [[ $stop ]]; do # again after an outage that was longer than 10 s
-    start=$SECONDS
-    read -r status etag lease < <(call -X PUT --data-raw "$2" "/v1/kv/$(encode "$1")?ttl=10s") || continue
-    [[ $status = 20* ]] || rejected "$status"
-    keep_alive "$lease" "$start" $$
-  done
-  call -X DELETE "/v1/leases/$lease" >/dev/null
-}
-
-watch() {
-  local key file=$2 etag='"0"' status new i=0
-  key=$(encode "$1")
-  shift 2
-  while :; do
-    read -r status new < <(curl -s -m 6 -o "$file.new" -w '%{exitcode}:%{http_code} %header{etag}' -H 'Prefer: wait=4' \
-      -H "If-None-Match: $etag" "${MEMBERS[i % ${#MEMBERS[@]}]}/v1/kv/$key")
-    case $status in
-      0:200) etag=$new; mv "$file.new" "$file"; "$@" ;;
-      0:304) ;;
-      0:404) etag='"0"' ;; # wait until the key exists
-      0:40*) rejected "${status#0:}" ;;
-      *) sleep 0.1; ((i++)) ;; # also after an incomplete response
-    esac
-  done
+usage() {
+  echo "usage: pontoon.sh get KEY | put KEY VALUE | del KEY | update KEY COMMAND... |" \
+    "watch PREFIX | lock NAME COMMAND..." >&2
+  exit 2
 }
 
 case ${1-} in
-  get | watch | lock | register) "$@" ;;
-  *) sed -n '2,/^[^#]/s/^# \{0,1\}//p' "$0"; exit 2 ;;
+  get | del | watch) (($# == 2)) || usage ;;
+  put) (($# == 3)) || usage ;;
+  update | lock) (($# >= 3)) || usage ;;
+  *) usage ;;
 esac
+"$@"

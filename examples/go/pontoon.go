@@ -1,8 +1,11 @@
-// Pontoon reads, watches and locks keys in Pontoon, using only Go's standard library.
+// This program reads, writes, watches and locks keys in Pontoon, using only Go's standard library.
 //
-//	go run pontoon.go get KEY                 print the value of KEY
-//	go run pontoon.go watch PREFIX            print all keys with PREFIX, now and after each change
-//	go run pontoon.go lock NAME COMMAND...    run COMMAND while holding the lock NAME
+//	go run pontoon.go get KEY                  print the value of KEY
+//	go run pontoon.go put KEY VALUE            set the value of KEY
+//	go run pontoon.go del KEY                  delete KEY
+//	go run pontoon.go update KEY COMMAND...    pipe the value through COMMAND; retry if KEY changes in the meantime
+//	go run pontoon.go watch PREFIX             print the keys with PREFIX and then each change, as lines of JSON
+//	go run pontoon.go lock NAME COMMAND...     run COMMAND while holding the lock NAME
 //
 // Copy the parts that you need, or use package client in Pontoon's source, which can do more. PONTOON_ENDPOINTS has the
 // client ports of the members. If they use TLS, set PONTOON_CA to the file with their CA certificate (pontoon ca), and
@@ -10,6 +13,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -24,6 +28,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -36,6 +41,9 @@ const (
 	maxSilence     = 6 * time.Second  // of a watch that sends its progress every 2 seconds
 	ttl            = 10 * time.Second // until a lock is released if its holder dies
 )
+
+// retryStatuses mean that a retry, possibly on another member, may succeed.
+var retryStatuses = []int{429, 500, 502, 503, 504}
 
 // client sends requests to one member, until that fails.
 type client struct {
@@ -81,7 +89,7 @@ func (c *client) send(ctx context.Context, method, path, body string, header ...
 		r.Header.Set(header[i], header[i+1])
 	}
 	response, err := c.http.Do(r)
-	if err == nil && (response.StatusCode == http.StatusTooManyRequests || response.StatusCode >= 500) {
+	if err == nil && slices.Contains(retryStatuses, response.StatusCode) {
 		response.Body.Close()
 		err = fmt.Errorf("%s %s: %s", method, r.URL, response.Status)
 	}
@@ -99,7 +107,13 @@ type reply struct {
 	body   []byte
 }
 
-func (r *reply) err() error { return fmt.Errorf("HTTP %d: %s", r.status, r.body) }
+// err returns nil if the request succeeded.
+func (r *reply) err() error {
+	if r.status < 300 {
+		return nil
+	}
+	return fmt.Errorf("HTTP %d: %s", r.status, r.body)
+}
 
 func (c *client) attempt(
 	ctx context.Context, timeout time.Duration, method, path, body string, header ...string,
@@ -147,20 +161,63 @@ func (c *client) get(ctx context.Context, key string) ([]byte, error) {
 	return r.body, nil
 }
 
-// change is a message of a watch.
-type change struct {
-	Revision                 int64
-	Initial, More, Compacted bool
-	Events                   []struct {
-		Type  string
-		Entry struct {
-			Key, Value string
-			Binary     []byte `json:"value_b64"` // instead of Value, if that is not valid UTF-8
+// put sets the value of a key.
+func (c *client) put(ctx context.Context, key, value string) error {
+	r, err := c.call(ctx, http.MethodPut, pathOf(key), value)
+	if err != nil {
+		return err
+	}
+	return r.err()
+}
+
+// del deletes a key, if it exists.
+func (c *client) del(ctx context.Context, key string) error {
+	r, err := c.call(ctx, http.MethodDelete, pathOf(key), "")
+	if err != nil {
+		return err
+	}
+	return r.err()
+}
+
+// update replaces a value with modify(value), without losing concurrent updates. A missing key counts as empty.
+func (c *client) update(ctx context.Context, key string, modify func([]byte) ([]byte, error)) error {
+	for {
+		old, err := c.call(ctx, http.MethodGet, pathOf(key), "")
+		if err != nil {
+			return err
+		}
+		unchanged := []string{"If-Match", old.header.Get("ETag")}
+		if old.status == http.StatusNotFound {
+			unchanged = []string{"If-None-Match", "*"}
+			old.body = nil
+		} else if err := old.err(); err != nil {
+			return err
+		}
+
+		value, err := modify(old.body)
+		if err != nil {
+			return err
+		}
+		r, err := c.call(ctx, http.MethodPut, pathOf(key), string(value), unchanged...)
+		if err != nil {
+			return err
+		}
+		if r.status != http.StatusPreconditionFailed {
+			return r.err()
 		}
 	}
 }
 
-// stream sends a request for a watch, and calls receive with each message until the connection fails. It returns an
+// change is a watch message.
+type change struct {
+	Revision  int64             `json:"revision"`
+	Events    []json.RawMessage `json:"events,omitempty"` // such as {"type":"put","entry":{"key":"a","value":"1"}}
+	Initial   bool              `json:"initial,omitempty"`
+	More      bool              `json:"more,omitempty"`
+	Compacted bool              `json:"compacted,omitempty"`
+}
+
+// stream sends a watch request, and calls receive with each message until the connection fails. It returns an
 // error only if the cluster rejects the request.
 func (c *client) stream(ctx context.Context, path string, header []string, receive func(*change)) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -188,32 +245,23 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 	}
 }
 
-// watch calls use with all keys that have the prefix, now and after each change, until ctx ends.
-func (c *client) watch(ctx context.Context, prefix string, use func(keys map[string]string)) error {
+// watch calls use with the keys that have the prefix, in messages that have Initial set, and then with each change,
+// until ctx is canceled. After a long interruption, it starts over with all keys.
+func (c *client) watch(ctx context.Context, prefix string, use func(*change)) error {
 	path := "/v1/watch?initial=true&progress=2s&prefix=" + url.QueryEscape(prefix)
-	var keys map[string]string
 	for last := int64(0); ; time.Sleep(retryDelay) { // last is the revision after which to resume, or 0 to start over
 		var header []string
 		if last > 0 {
 			header = []string{"Last-Event-ID", strconv.FormatInt(last, 10)}
-		} else {
-			keys = map[string]string{}
 		}
 		err := c.stream(ctx, path, header, func(m *change) {
-			for _, e := range m.Events {
-				if e.Type == "put" {
-					keys[e.Entry.Key] = cmp.Or(e.Entry.Value, string(e.Entry.Binary))
-				} else {
-					delete(keys, e.Entry.Key)
-				}
-			}
 			if m.Compacted {
 				last = 0
 			} else if !m.More { // a long initial list is split
 				last = m.Revision
 			}
-			if !m.More && (m.Initial || len(m.Events) > 0) {
-				use(keys)
+			if m.Initial || len(m.Events) > 0 {
+				use(m)
 			}
 		})
 		switch {
@@ -256,8 +304,8 @@ func (c *client) lock(ctx context.Context, name string, work func(ctx context.Co
 			time.Sleep(retryDelay)
 		}
 	}
-	if r.status != http.StatusCreated {
-		return r.err()
+	if err := r.err(); err != nil {
+		return err
 	}
 	lease := "/v1/leases/" + r.header.Get("Kv-Lease")
 	working, cancel := context.WithCancelCause(ctx)
@@ -295,40 +343,71 @@ func (c *client) keepAlive(ctx context.Context, cancel context.CancelCauseFunc, 
 	}
 }
 
+// pipe runs a command with the given input, and returns its output.
+func pipe(input []byte, command []string) ([]byte, error) {
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Stdin = bytes.NewReader(input)
+	cmd.Stderr = os.Stderr
+	output, err := cmd.Output()
+	if err != nil {
+		return nil, fmt.Errorf("%s failed: %v", command[0], err)
+	}
+	return output, nil
+}
+
+// runLocked runs a command while holding a lock. It kills the command if the lock is lost.
+func (c *client) runLocked(ctx context.Context, name string, command []string) error {
+	return c.lock(ctx, name, func(ctx context.Context, fence string) error {
+		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+		cmd.Env = append(os.Environ(), "PONTOON_FENCE="+fence)
+		cmd.Stdin = os.Stdin
+		cmd.Stdout = os.Stdout
+		cmd.Stderr = os.Stderr
+		if err := cmd.Run(); err != nil {
+			return err
+		}
+		return context.Cause(ctx)
+	})
+}
+
+func usage() {
+	log.Print("usage: pontoon.go get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | " +
+		"watch PREFIX | lock NAME COMMAND...")
+	os.Exit(2)
+}
+
 func run(ctx context.Context, command, key string, args []string) error {
 	c, err := newClient()
 	if err != nil {
 		return err
 	}
-	switch command {
-	case "get":
+	switch {
+	case command == "get" && len(args) == 0:
 		value, err := c.get(ctx, key)
-		if err == nil {
-			_, err = os.Stdout.Write(value)
+		if err != nil {
+			return err
 		}
+		_, err = os.Stdout.Write(value)
 		return err
-	case "watch":
-		return c.watch(ctx, key, func(keys map[string]string) { _ = json.NewEncoder(os.Stdout).Encode(keys) })
-	case "lock":
-		return c.lock(ctx, key, func(ctx context.Context, fence string) error {
-			cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-			cmd.Env = append(os.Environ(), "PONTOON_FENCE="+fence)
-			cmd.Stdin = os.Stdin
-			cmd.Stdout = os.Stdout
-			cmd.Stderr = os.Stderr
-			if err := cmd.Run(); err != nil {
-				return err
-			}
-			return context.Cause(ctx)
-		})
+	case command == "put" && len(args) == 1:
+		return c.put(ctx, key, args[0])
+	case command == "del" && len(args) == 0:
+		return c.del(ctx, key)
+	case command == "update" && len(args) > 0:
+		return c.update(ctx, key, func(value []byte) ([]byte, error) { return pipe(value, args) })
+	case command == "watch" && len(args) == 0:
+		return c.watch(ctx, key, func(m *change) { _ = json.NewEncoder(os.Stdout).Encode(m) })
+	case command == "lock" && len(args) > 0:
+		return c.runLocked(ctx, key, args)
 	}
-	return fmt.Errorf("unknown command %s", command)
+	usage()
+	return nil
 }
 
 func main() {
 	log.SetFlags(0)
 	if len(os.Args) < 3 {
-		log.Fatal("usage: pontoon get KEY | watch PREFIX | lock NAME COMMAND...")
+		usage()
 	}
 	err := run(context.Background(), os.Args[1], os.Args[2], os.Args[3:])
 	var failed *exec.ExitError

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -80,12 +81,8 @@ func TestExamples(t *testing.T) {
 				}
 
 				key := "watched/" + p.Language
-				args := []string{"watch", key}
-				if p.Language == "curl" {
-					args = append(args, "file", "cat", "file")
-				}
-				watch := start(args...)
-				for _, value := range []string{"1st", "2nd"} {
+				watch := start("watch", "watched/")
+				for _, value := range []string{p.Language + "-1st", p.Language + "-2nd"} {
 					s.Procs[2].Put(key, value)
 					poll.Until(t, "the watch to show "+value, func() bool { return strings.Contains(watch.Stdout(), value) })
 				}
@@ -99,22 +96,48 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// Services register and deregister.
-func TestExamplesRegister(t *testing.T) {
+// All programs put, update and delete keys in the same way, and reject invalid commands.
+func TestExamplesWrite(t *testing.T) {
 	t.Parallel()
-	_, endpoints := clusterWithMemberDown(t)
+	s, endpoints := clusterWithMemberDown(t)
+	member := s.Procs[2]
 	env := []string{"PONTOON_ENDPOINTS=" + strings.Join(endpoints, ",")}
-	watch := runExample(t, exampleCommand(t, "Python"), env, "watch", "services/")
-	shows := func(text string) {
-		t.Helper()
-		poll.Until(t, "the watch to show "+text, func() bool { return strings.HasSuffix(watch.Stdout(), text+"\n") })
-	}
-	shows("{}")
-	for _, language := range []string{"Python", "curl"} {
-		p := runExample(t, exampleCommand(t, language), env, "register", "services/"+language, "@up")
-		shows(`{"services/` + language + `": "@up"}`)
-		p.Stop()
-		shows("{}")
+	for _, program := range examples.Programs() {
+		t.Run(program.Language, func(t *testing.T) {
+			example := exampleCommand(t, program.Language)
+			run := func(exitCode int, args ...string) {
+				t.Helper()
+				runExample(t, example, env, args...).WantExit(exitCode)
+			}
+			key := "../a b?/" + program.Language
+			path := "/v1/kv/" + url.PathEscape(key)
+			wantValue := func(want string) {
+				t.Helper()
+				if got := member.Want(http.StatusOK, http.MethodGet, path, "").Body; got != want {
+					t.Errorf("the value is %q, want %q", got, want)
+				}
+			}
+
+			run(0, "update", key, "sh", "-c", "cat; printf new")
+			wantValue("new")
+			run(0, "put", key, "@a&b\n")
+			run(1, "update", key, "false")
+			for _, invalid := range [][]string{{}, {"frobnicate", key}, {"put", key}, {"del", key, "x"}, {"lock", key}} {
+				run(2, invalid...)
+			}
+			wantValue("@a&b\n")
+
+			// The first time that this command runs, another client writes the key.
+			const conflict = `mkdir once 2>/dev/null && "$0" put "$1" theirs; cat; printf +ours`
+			run(0, "update", key, "sh", "-c", conflict, s.Binary, key)
+			wantValue("theirs+ours")
+			run(0, "del", key)
+			member.Want(http.StatusNotFound, http.MethodGet, path, "")
+			run(0, "update", key, "sh", "-c", conflict, s.Binary, key)
+			wantValue("theirs+ours")
+
+			run(1, "put", strings.Repeat("k", 5000), "the key is too long")
+		})
 	}
 }
 
@@ -135,8 +158,14 @@ func TestExamplesResume(t *testing.T) {
 		{"10", 410, `{}`},
 		{"", 200, `{"revision":20,"events":[{"type":"put","entry":{"key":"d","value":"1"}}],"initial":true}`},
 	}
-	for _, language := range []string{"Python", "JavaScript", "Go"} {
-		t.Run(language, func(t *testing.T) {
+	var want string // the messages that have events
+	for _, r := range responses {
+		for _, message := range harness.Submatches(`(\S*"events"\S*)`, r.lines) {
+			want += message + "\n"
+		}
+	}
+	for _, program := range examples.Programs() {
+		t.Run(program.Language, func(t *testing.T) {
 			t.Parallel()
 			var requests atomic.Int32
 			member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -152,11 +181,8 @@ func TestExamplesResume(t *testing.T) {
 				fmt.Fprintln(w, strings.ReplaceAll(responses[i].lines, "\t", ""))
 			}))
 			defer member.Close()
-			p := runExample(t, exampleCommand(t, language), []string{"PONTOON_ENDPOINTS=" + member.URL}, "watch", "")
-			want := `{"a":"1","b":"1"} {"b":"1"} {"c":"1"} {"d":"1"}`
-			poll.Until(t, "the watch to show "+want, func() bool {
-				return strings.Join(strings.Fields(strings.NewReplacer(": ", ":", ", ", ",").Replace(p.Stdout())), " ") == want
-			})
+			p := runExample(t, exampleCommand(t, program.Language), []string{"PONTOON_ENDPOINTS=" + member.URL}, "watch", "")
+			poll.Until(t, "the watch to show "+want, func() bool { return p.Stdout() == want })
 			p.Kill() // before the server waits for its connection
 		})
 	}
@@ -165,13 +191,9 @@ func TestExamplesResume(t *testing.T) {
 // A watch continues on another member within 10 seconds, however its member fails, and shows each value once.
 func TestExamplesWatchFailsOver(t *testing.T) {
 	t.Parallel()
-	// respond sends a value, as a long poll or as a watch. If the response is incomplete, it ends within the value.
-	respond := func(w http.ResponseWriter, r *http.Request, revision int, value string, complete bool) {
-		text := value + "\n"
-		if r.URL.Path == "/v1/watch" {
-			text = fmt.Sprintf(`{"revision":%d,"events":[{"type":"put","entry":{"key":"k","value":%q}}]}`+"\n", revision, value)
-		}
-		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, revision))
+	// respond sends a change. If the response is incomplete, it ends within the value.
+	respond := func(w http.ResponseWriter, revision int, value string, complete bool) {
+		text := fmt.Sprintf(`{"revision":%d,"events":[{"type":"put","entry":{"key":"k","value":%q}}]}`+"\n", revision, value)
 		if !complete {
 			text = text[:strings.Index(text, value)+len("value")]
 			defer panic(http.ErrAbortHandler)
@@ -186,24 +208,24 @@ func TestExamplesWatchFailsOver(t *testing.T) {
 			for name, fail := range map[string]http.HandlerFunc{
 				"silent":      func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
 				"unavailable": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) },
-				"interrupted": func(w http.ResponseWriter, r *http.Request) { respond(w, r, 6, "value-2", false) },
+				"interrupted": func(w http.ResponseWriter, _ *http.Request) { respond(w, 6, "value-2", false) },
 			} {
 				var failedAt atomic.Pointer[time.Time]
 				bad := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					if !failedAt.CompareAndSwap(nil, new(time.Now())) {
 						fail(w, r)
-					} else if respond(w, r, 5, "value-1", true); name == "silent" && r.URL.Path == "/v1/watch" {
+					} else if respond(w, 5, "value-1", true); name == "silent" {
 						fail(w, r)
 					}
 				}))
 				t.Cleanup(bad.Close)
 				good := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-					switch after := r.Header.Get("Last-Event-ID") + strings.Trim(r.Header.Get("If-None-Match"), `"`); after {
+					switch after := r.Header.Get("Last-Event-ID"); after {
 					case "5":
 						if took := time.Since(*failedAt.Load()); took > 10*time.Second {
 							t.Errorf("%s member: the watch resumed after %v", name, took)
 						}
-						respond(w, r, 6, "value-2", true)
+						respond(w, 6, "value-2", true)
 					case "6":
 						<-r.Context().Done()
 					default:
@@ -211,12 +233,8 @@ func TestExamplesWatchFailsOver(t *testing.T) {
 					}
 				}))
 				t.Cleanup(good.Close)
-				args := []string{"watch", "k"}
-				if program.Language == "curl" {
-					args = append(args, "file", "cat", "file")
-				}
-				p := runExample(t, example, []string{"PONTOON_ENDPOINTS=" + bad.URL + "," + good.URL}, args...)
-				shown := func() []string { return harness.Submatches(`(value[-\d]*)`, p.Stdout()) }
+				p := runExample(t, example, []string{"PONTOON_ENDPOINTS=" + bad.URL + "," + good.URL}, "watch", "k")
+				shown := func() []string { return harness.Submatches(`:"(value[-\d]*)`, p.Stdout()) }
 				poll.Until(t, "two values with a member that is "+name, func() bool { return len(shown()) >= 2 })
 				if got := shown(); !slices.Equal(got, []string{"value-1", "value-2"}) {
 					t.Errorf("%s member: the watch shows %q", name, got)
@@ -251,7 +269,7 @@ func TestExamplesLostLock(t *testing.T) {
 	}
 }
 
-// The example programs also work with TLS and a token. After an outage, a service is registered again.
+// The example programs also work with TLS and a token.
 func TestExamplesWithToken(t *testing.T) {
 	t.Parallel()
 	s := harness.NewCluster(t, 1)
@@ -268,28 +286,12 @@ func TestExamplesWithToken(t *testing.T) {
 					t.Errorf("with token %s: exit code %d, want %d: %s", token, code, want, p.Stderr())
 				}
 			}
-		})
-	}
 
-	python := exampleCommand(t, "Python")[1]
-	// With a short TTL, a short outage exceeds it.
-	quick := harness.WriteFile(t, s.Dir, "quick.py", strings.Replace(harness.ReadFile(t, python), "TTL = 10 ", "TTL = 1 ", 1))
-	registered := func(before string) (etag string) {
-		poll.Until(t, "the service", func() bool {
-			a, err := s.Procs[1].As(token).Try("GET", "/v1/kv/services/a", "")
-			etag = a.Header.Get("ETag")
-			return err == nil && a.Status == 200 && etag != before
+			runExample(t, example, append(env, "PONTOON_TOKEN=ptn_x"), "watch", "a").WantExit(1)
+			watch := runExample(t, example, append(env, "PONTOON_TOKEN="+token), "watch", "a")
+			poll.Until(t, "the watch to start", func() bool { return strings.Contains(watch.Stdout(), `"initial":true`) })
 		})
-		return etag
 	}
-	p := runExample(t, []string{"python3", quick}, append(env, "PONTOON_TOKEN="+token), "register", "services/a", "up")
-	before := registered("")
-	s.Procs[1].Kill()
-	p.WaitForLog("not registered")
-	s.Start(1)
-	registered(before)
-	p.Stop()
-	s.Procs[1].As(token).WaitForStatus(404, "GET", "/v1/kv/services/a", "")
 }
 
 // The examples of package client work, even though a member is down.
