@@ -5,7 +5,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
@@ -25,7 +25,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec:
   maxUnavailable: 1
   selector:
@@ -36,8 +36,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec: # for clients: any member can serve them
+  type: ClusterIP
   selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
   ports:
     - {name: clients, port: 9121}
@@ -48,7 +49,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-members
-  labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec: # one host name for each member
   clusterIP: None
   publishNotReadyAddresses: true # members are not ready until they have found the others
@@ -61,7 +62,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec:
   replicas: 3
   serviceName: pontoon-members
@@ -72,23 +73,26 @@ spec:
     matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+      labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false # Pontoon does not use the Kubernetes API
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/instance: pontoon
+                app.kubernetes.io/name: pontoon
+            topologyKey: kubernetes.io/hostname
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -100,7 +104,7 @@ spec:
           image: "localhost/pontoon:0.3.0"
           imagePullPolicy: IfNotPresent
           resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
-          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
           args:
             - --cluster=https://pontoon-1.pontoon-members:12379,https://pontoon-2.pontoon-members:12379,https://pontoon-3.pontoon-members:12379
             - --allowed-hosts=pontoon,pontoon.$(NAMESPACE),pontoon.$(NAMESPACE).svc,pontoon.$(NAMESPACE).svc.cluster.local,pontoon-members,pontoon-members.$(NAMESPACE),pontoon-members.$(NAMESPACE).svc,pontoon-members.$(NAMESPACE).svc.cluster.local,$(POD).pontoon-members,$(POD).pontoon-members.$(NAMESPACE),$(POD).pontoon-members.$(NAMESPACE).svc,$(POD).pontoon-members.$(NAMESPACE).svc.cluster.local

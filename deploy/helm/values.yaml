@@ -4,8 +4,17 @@
 image:
   repository: localhost/pontoon
   tag: "" # default: the chart's appVersion
+  digest: "" # such as sha256:0123…; takes precedence over the tag
   pullPolicy: IfNotPresent
   pullSecrets: [] # names of Secrets
+global:
+  imageRegistry: "" # replaces the registry in image.repository; the chart uses no other global values
+
+# The name of the client Service and the StatefulSet. Default: the release name, with "-pontoon" appended unless it
+# already contains "pontoon". Set this value before you install the chart: changing it later creates new volumes and an
+# empty cluster.
+fullnameOverride: ""
+commonLabels: {} # for all objects and pods, except the volume claims
 
 # The number of members: 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
 members: 3
@@ -14,6 +23,10 @@ membersRemoved: false
 
 etcd:
   enabled: true # serve etcd's API on port 2379
+
+service: # the client Service
+  type: ClusterIP # or NodePort or LoadBalancer; for external clients, add the Service's host name to tls.extraNames
+  annotations: {}
 
 tls:
   # Without TLS, no token is needed by default: anyone who can reach a pod can read and change all data.
@@ -54,12 +67,34 @@ resources: # enough for about 300 MB of keys and values; see "Sizing" in docs/op
 spread:
   nodes: required
   zones: preferred # "required" needs at least three zones
+affinity: {} # applies in addition to the "spread" rules
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 serviceAccountName: ""
 podAnnotations: {}
+podLabels: {}
+
+# If the platform assigns the IDs, as OpenShift does, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# These lists are added to the members' pods unchanged.
+extraArgs: [] # such as [--history-bytes=256MiB]
 extraEnv: [] # such as [{name: PONTOON_LOG_LEVEL, value: debug}]
+extraVolumes: [] # the names data, secret, certificate and backup-ca are reserved
+extraVolumeMounts: []
+initContainers: []
+sidecars: []
 
 disruptionBudget:
   enabled: true # evict at most one member at a time; not used with a single member

@@ -3,11 +3,15 @@
 package deploy
 
 import (
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
+
+	"gopkg.in/yaml.v3"
 
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
@@ -42,12 +46,15 @@ func TestChartRejectsMistakes(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "helm")
 	for values, want := range map[string]string{
-		"members=2":                    "members",
-		"replicas=5":                   "replicas",
-		"recover.member=4":             "pod number",
-		"backup.url=/backups":          "url",
-		"monitoring.alerts=true":       "requires monitoring.serviceMonitor",
-		"tls.certManager.enabled=true": "requires tls.certManager.issuerRef.name",
+		"members=2":                                      "members",
+		"image.digest=latest":                            "digest",
+		"service.type=ExternalName":                      "type",
+		`podLabels.app\.kubernetes\.io/name=x`:           "podLabels",
+		"replicas=5":                                     "replicas",
+		"recover.member=4":                               "pod number",
+		"backup.url=/backups":                            "url",
+		"monitoring.alerts=true":                         "requires monitoring.serviceMonitor",
+		"tls.certManager.enabled=true":                   "requires tls.certManager.issuerRef.name",
 		"tls.certManager.enabled=true,tls.enabled=false": "requires tls.enabled",
 	} {
 		out, err := exec.Command("helm", "template", chart, "--set", values).CombinedOutput()
@@ -55,6 +62,71 @@ func TestChartRejectsMistakes(t *testing.T) {
 			t.Errorf("%s: %v, %.200s", values, err, out)
 		}
 	}
+}
+
+// The values for a platform's rules reach the right objects, and leave the chart's selectors and rules intact.
+func TestChartPlatformValues(t *testing.T) {
+	t.Parallel()
+	rendered := harness.RunTool(t, "helm", "template", "a", chart, "--values", "testdata/chart/platform.yaml")
+	objects := map[string]any{} // by KIND/NAME
+	for document := range strings.SplitSeq(rendered, "\n---\n") {
+		var object any
+		harness.Must(t, yaml.Unmarshal([]byte(document), &object))
+		name := field(object, "kind") + "/" + field(object, "metadata.name")
+		objects[name] = object
+		if field(object, "metadata.labels.team") != "storage" {
+			t.Errorf("%s lacks the common labels", name)
+		}
+	}
+
+	const (
+		selector  = "app.kubernetes.io/instance:a app.kubernetes.io/name:pontoon"
+		pod       = "StatefulSet/etcd.spec.template."
+		job       = "Job/etcd-recover.spec.template."
+		member    = pod + "spec.containers.0."
+		antiRules = pod + "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution."
+		noIDs     = "map[fsGroupChangePolicy:OnRootMismatch runAsNonRoot:true seccompProfile:map[type:RuntimeDefault]]"
+	)
+	for _, c := range []struct{ path, want string }{
+		{"Service/etcd.spec.type", "LoadBalancer"},
+		{"Service/etcd.metadata.annotations", "example.com/internal:true"},
+		{"Service/etcd.spec.selector", "map[" + selector + "]"},
+		{"StatefulSet/etcd.spec.selector", "map[" + selector + "]"},
+		{pod + "metadata.labels", "map[" + selector + " team:storage tier:data]"},
+		{pod + "spec.securityContext", noIDs},
+		{pod + "spec.affinity.nodeAffinity", "key:pool"},
+		{antiRules + "0.topologyKey", "rack"},
+		{antiRules + "1.topologyKey", "kubernetes.io/hostname"},
+		{pod + "spec.initContainers.0.name", "prepare"},
+		{pod + "spec.containers.1.name", "upload"},
+		{pod + "spec.volumes", "claimName:backups"},
+		{member + "image", "mirror.example.com/team/pontoon@sha256:0123"},
+		{member + "args", "--cluster=https://etcd-1.etcd-members:"},
+		{member + "args", "--backup-dir=/backups]"},
+		{member + "volumeMounts", "mountPath:/backups"},
+		{member + "securityContext", "privileged:false readOnlyRootFilesystem:true"},
+		{job + "metadata.labels", "map[team:storage tier:data]"},
+		{job + "spec.securityContext", noIDs},
+		{job + "spec.affinity.nodeAffinity", "key:pool"},
+	} {
+		if got := field(objects, c.path); !strings.Contains(got, c.want) {
+			t.Errorf("%s is %s, which does not contain %s", c.path, got, c.want)
+		}
+	}
+}
+
+// field formats a part of a YAML value. path consists of keys and indexes, separated by dots.
+func field(value any, path string) string {
+	for step := range strings.SplitSeq(path, ".") {
+		list, _ := value.([]any)
+		if i, err := strconv.Atoi(step); err == nil && i < len(list) {
+			value = list[i]
+			continue
+		}
+		object, _ := value.(map[string]any)
+		value = object[step]
+	}
+	return fmt.Sprint(value)
 }
 
 // The issuer of the server certificate may be shared, so members must not accept its client certificates.

@@ -230,4 +230,34 @@ func TestDeployImage(t *testing.T) {
 	if _, err := os.Stat(root + "/data/wal"); err != nil {
 		t.Errorf("the data is not in /data: %v", err)
 	}
+	checkAssignedUser(t, root, config[2:])
+}
+
+// checkAssignedUser runs the image in root as OpenShift would: under an unknown user ID, with a volume and a Secret that
+// belong to root and to the pod's fsGroup.
+func checkAssignedUser(t *testing.T, root string, env []string) {
+	const assigned = 1000650000
+	s := harness.NewCluster(t, 1)
+	secret := s.NewSecret()
+	token := s.RootToken(secret)
+	harness.RunTool(t, "sh", "-ec", fmt.Sprintf(`
+		rm -r %[1]s/data
+		install -d -g %[2]d -m 2775 %[1]s/data
+		install -D -g %[2]d -m 0440 %[3]s %[1]s%[3]s`, root, assigned, secret))
+
+	s.Binary = "/pontoon"
+	s.Dir = "/"
+	s.Env = append(env, "PONTOON_DATA_DIR=/data/member")
+	for _, status := range []int{http.StatusCreated, http.StatusNoContent} { // the key survives a restart
+		cmd := s.Command(1)
+		cmd.SysProcAttr = &syscall.SysProcAttr{
+			Chroot:     root,
+			Pdeathsig:  syscall.SIGKILL,
+			Credential: &syscall.Credential{Uid: assigned, Groups: []uint32{assigned}},
+		}
+		p := s.Run(1, cmd)
+		p.WaitReady()
+		p.As(token).Want(status, http.MethodPut, "/v1/kv/my-key", "hello")
+		p.Stop()
+	}
 }

@@ -1,21 +1,50 @@
 {{/* The name of the client Service and the StatefulSet. It leaves room for the suffixes that Kubernetes adds. */}}
 {{- define "pontoon.name" -}}
 {{- $name := ternary .Release.Name (print .Release.Name "-pontoon") (contains "pontoon" .Release.Name) }}
+{{- $name = .Values.fullnameOverride | default $name }}
 {{- if gt (len $name) 50 }}{{ fail "the release name is too long: use at most 42 characters" }}{{ end }}
 {{- $name }}
 {{- end }}
 
-{{/* The labels of all objects. They also select the pods, so they must never change. */}}
-{{- define "pontoon.labels" -}}
+{{/* The labels that select the members' pods. They must never change. */}}
+{{- define "pontoon.selector" -}}
 {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+{{- end }}
+
+{{/* The labels of all objects. */}}
+{{- define "pontoon.labels" -}}
+{{ merge (include "pontoon.selector" . | fromYaml) .Values.commonLabels | toJson }}
+{{- end }}
+
+{{/* The user's affinity, plus the rule that keeps the members on separate nodes. */}}
+{{- define "pontoon.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- if eq .Values.spread.nodes "required" }}
+{{- $members := dict "matchLabels" (include "pontoon.selector" . | fromYaml) }}
+{{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members }}
+{{- $anti := $affinity.podAntiAffinity | default dict }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $_ := set $anti $required (append (get $anti $required | default list) $rule) }}
+{{- $_ := set $affinity "podAntiAffinity" $anti }}
+{{- end }}
+{{- toYaml $affinity }}
 {{- end }}
 
 {{- define "pontoon.scheme" -}}
 {{ ternary "https" "http" .Values.tls.enabled }}
 {{- end }}
 
+{{/* As in Docker, the first part of a repository is a registry if it is localhost or contains a dot or a colon. */}}
 {{- define "pontoon.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $repository := .Values.image.repository }}
+{{- with (.Values.global).imageRegistry }}
+{{- $repository = print (trimSuffix "/" .) "/" (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") }}
+{{- end }}
+{{- if .Values.image.digest }}
+{{- $repository }}@{{ .Values.image.digest }}
+{{- else }}
+{{- $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
 {{- end }}
 
 {{/* The URLs of all members, separated by commas. The arguments are the root context and a port. */}}
@@ -44,13 +73,7 @@ the namespace and the name of the pod.
 {{- define "pontoon.podSettings" -}}
 enableServiceLinks: false
 automountServiceAccountToken: false # Pontoon does not use the Kubernetes API
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
 {{- with $value }}
 {{ $key }}: {{ toJson . }}
@@ -68,5 +91,5 @@ imagePullSecrets:
 image: {{ include "pontoon.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources: {{ toJson .Values.resources }}
-securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+securityContext: {{ toJson .Values.containerSecurityContext }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- $name := include "pontoon.name" . }}
-{{- $labels := merge (include "pontoon.labels" . | fromYaml) .Values.monitoring.labels | toJson }}
+{{- $labels := merge (include "pontoon.selector" . | fromYaml) .Values.monitoring.labels .Values.commonLabels | toJson }}
 {{- $job := print "pontoon/" .Release.Namespace "/" .Release.Name }}
 {{- if .Values.monitoring.serviceMonitor }}
 ---
@@ -10,7 +10,7 @@ metadata:
   labels: {{ $labels }}
 spec:
   selector:
-    matchLabels: {{ include "pontoon.labels" . }}
+    matchLabels: {{ include "pontoon.selector" . }}
   endpoints:
     - port: health
       relabelings: # the alerts identify a cluster by its job, and a member by its instance

@@ -8,7 +8,7 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{ include "pontoon.labels" . }}
+    matchLabels: {{ include "pontoon.selector" . }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
@@ -19,12 +19,12 @@ metadata:
   labels: {{ include "pontoon.labels" . }}
 spec:
   podSelector:
-    matchLabels: {{ include "pontoon.labels" . }}
+    matchLabels: {{ include "pontoon.selector" . }}
   policyTypes: [Ingress]
   ingress: # only members can reach the peer port; an empty "from" allows all sources
     - from:
         - podSelector:
-            matchLabels: {{ include "pontoon.labels" . }}
+            matchLabels: {{ include "pontoon.selector" . }}
     - ports: [{port: 9121}{{ if .Values.etcd.enabled }}, {port: 2379}{{ end }}]
       from: {{ toJson .Values.networkPolicy.clients }}
     - ports: [{port: 9122}]

@@ -5,11 +5,17 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ include "pontoon.name" $ }}-recover
+  labels: {{ include "pontoon.labels" $ }}
 spec:
   backoffLimit: 0
   template:
+    metadata: # without the labels that select members
+      labels: {{ merge dict $.Values.podLabels $.Values.commonLabels | toJson }}
     spec:
       {{- include "pontoon.podSettings" $ | nindent 6 }}
+      {{- with ($.Values.affinity).nodeAffinity }}
+      affinity: {nodeAffinity: {{ toJson . }}}
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: recover

@@ -1,5 +1,5 @@
 {{- $name := include "pontoon.name" . }}
-{{- $labels := include "pontoon.labels" . }}
+{{- $selector := include "pontoon.selector" . }}
 {{- $scheme := include "pontoon.scheme" . }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if and (gt (int .spec.replicas) (int $.Values.members)) (not $.Values.membersRemoved) }}
@@ -10,7 +10,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: {{ $labels }}
+  labels: {{ include "pontoon.labels" . }}
 spec:
   replicas: {{ .Values.members }}
   serviceName: {{ $name }}-members
@@ -18,30 +18,23 @@ spec:
   podManagementPolicy: Parallel
   ordinals: {start: 1} # member IDs start at 1
   selector:
-    matchLabels: {{ $labels }}
+    matchLabels: {{ $selector }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ merge (fromYaml $selector) .Values.podLabels .Values.commonLabels | toJson }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:
       {{- include "pontoon.podSettings" . | nindent 6 }}
-      {{- if eq .Values.spread.nodes "required" }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{ $labels }}
-      {{- end }}
+      affinity: {{- include "pontoon.affinity" . | nindent 8 }}
       topologySpreadConstraints:
         {{- if eq .Values.spread.nodes "preferred" }}
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{ $labels }}
+            matchLabels: {{ $selector }}
         {{- end }}
         {{- if ne .Values.spread.zones "none" }}
         - topologyKey: topology.kubernetes.io/zone
@@ -53,8 +46,11 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           {{- end }}
           labelSelector:
-            matchLabels: {{ $labels }}
+            matchLabels: {{ $selector }}
         {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{ toJson . }}
+      {{- end }}
       containers:
         - name: pontoon
           {{- include "pontoon.containerSettings" . | nindent 10 }}
@@ -86,6 +82,9 @@ spec:
             {{- end }}{{ end }}
             # Only a lost volume replaces a member. A pod that stops never changes the members.
             - --replace
+            {{- range .Values.extraArgs }}
+            - {{ toJson . }}
+            {{- end }}
           env: # the commands in "kubectl exec" use these variables, too
             - {name: PONTOON_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -149,7 +148,13 @@ spec:
             {{- if .Values.backup.caConfigMap }}
             - {name: backup-ca, mountPath: /backup-ca, readOnly: true}
             {{- end }}
-      {{- if or .Values.tls.enabled .Values.backup.caConfigMap }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range .Values.sidecars }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- if or .Values.tls.enabled .Values.backup.caConfigMap .Values.extraVolumes }}
       volumes: # 288 is the mode 0440
         {{- with .Values.backup.caConfigMap }}
         {{- /* If the ConfigMap is missing, backups fail, but the member must still start. */}}
@@ -160,6 +165,9 @@ spec:
         {{- if .Values.tls.certManager.enabled }}
         - {name: certificate, secret: {secretName: {{ $name }}-certificate, defaultMode: 288}}
         {{- end }}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
       {{- end }}
   volumeClaimTemplates:
