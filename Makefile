@@ -9,11 +9,13 @@ SEED     ?= 0
 SUITE    ?=
 DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
+VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
-.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants release release-data generate
+.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants
+.PHONY: prepare-release release release-data generate pictures module-path
 
 help: ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
 
 test: ## run the tests, as the README does
 	go test ./...
@@ -64,14 +66,23 @@ attack: ## attack a member with little memory for DURATION (10m), as root; SEED 
 bench: ## run the benchmarks BENCH (all) in PKG
 	go test -run '^$$' -bench '$(BENCH)' -benchmem $(PKG)
 
+prepare-release: generate pictures release-data ## update all generated files that a release must contain
+
 release: ## build the last commit into dist/: archives, packages, checksums, an SBOM and provenance; COSIGN_KEY signs them
 	go run -C tools ./release
 
 release-data: ## save a data directory of this version, which all later versions must read
+	@test -z "$$(git tag --list v$(VERSION))" || { echo '$(VERSION) is already tagged: set a new version in main.go' >&2; exit 2; }
 	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep
 
 generate: ## update docs/*.gen.md, and deploy/kubernetes.yaml, which needs helm
 	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy ./internal/frontend/httpapi -update
+
+pictures: ## update the screenshots in docs from a running demo; needs Chromium
+	go test -count=1 -tags long -run '^TestPictures$$' ./tests/console -console.pictures '$(CURDIR)/docs'
+
+module-path: ## change the module path everywhere: MODULE=example.org/pontoon
+	tools/set-module-path.sh '$(MODULE)'
 
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)

@@ -33,7 +33,8 @@ var buildOnce = sync.OnceValues(build)
 
 // build builds the server in its own module, because the test's go.sum does not list the server's dependencies.
 func build() (path string, err error) {
-	source, err := goCommand("", "list", "-m", "-f", "{{.Dir}}", "pontoon")
+	const module = "pontoon"
+	source, err := goCommand("", "list", "-m", "-f", "{{.Dir}}", module)
 	if err != nil {
 		return "", err
 	}

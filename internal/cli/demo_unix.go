@@ -16,9 +16,9 @@ func demoCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "demo",
 		Short: "try Pontoon: run three members on this machine, and stop them in the web console",
-		Long: `Run a cluster of three members on this machine, until you press Ctrl-C. A counter in it increases
-twice a second. In the web console, stop the leader: the other members elect a new one, and no
-write is lost.`,
+		Long: `Run a cluster of three members on this machine, until you press Ctrl-C. It has sample data,
+a mistake to undo, and a counter that increases twice a second. In the web console, stop the leader:
+the other members elect a new one, and no write is lost.`,
 		Example: "  pontoon demo\n  pontoon demo --keep demo-data --no-browser",
 		Args:    cobra.NoArgs,
 

@@ -78,11 +78,11 @@ type tab struct {
 	ctx context.Context
 }
 
-// needChromium skips the test if no browser is installed.
+// needChromium skips the test if no browser is installed. If pictures were requested, the test fails instead.
 func needChromium(t *testing.T) {
 	t.Helper()
 	harness.Need(t) // skips the test with -short
-	if _, err := startChromium(); err != nil && chromium.ctx == nil {
+	if _, err := startChromium(); err != nil && chromium.ctx == nil && *pictureDir == "" {
 		t.Skip(err)
 	} else if err != nil {
 		t.Fatal(err)
@@ -153,8 +153,8 @@ const phoneWidth, phoneHeight = 360, 640
 //go:embed testdata/legible.js
 var legibleScript string
 
-// checkLegible checks that the page fits the width of its window, and that its text has enough contrast in both color
-// schemes. It leaves the page in the light one.
+// checkLegible checks that the page fits the width of its window, that no texts run together, and that they have
+// enough contrast in both color schemes. It leaves the page in the light one.
 func (b *tab) checkLegible() {
 	b.t.Helper()
 	for _, scheme := range []string{"dark", "light"} {

@@ -3,10 +3,8 @@
 package console
 
 import (
-	"flag"
 	"fmt"
 	"net/http"
-	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -18,9 +16,6 @@ import (
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
-
-var screenshotDir = flag.String("console.pictures", "",
-	"write screenshots of the console to this `directory`, such as ../../docs")
 
 // consoleCluster starts a cluster of n members, unless there is no browser.
 func consoleCluster(t *testing.T, n int) *harness.Cluster {
@@ -625,7 +620,7 @@ func TestConsolePhone(t *testing.T) {
 	checkDialog("pontoon.py")
 }
 
-// The views that the documents show are legible. With -console.pictures, the test also writes their screenshots.
+// The keys and an election are legible on a large screen.
 func TestConsoleDesktop(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
@@ -634,30 +629,19 @@ func TestConsoleDesktop(t *testing.T) {
 	b.clickRow("vouchers")
 	b.waitForText("#content", "vouchers")
 	b.checkLegible()
-	b.screenshot("console")
 
 	b.do(chromedp.EmulateViewport(1280, 1050))
 	b.click("nav a", "Cluster")
 	b.waitForText("#verdict", "member 2 is the leader")
-	if *screenshotDir != "" {
-		b.waitFor("performance.now() > 24000") // until the charts are nearly full
-	}
 	b.waitFor("!fake.kill(2)")
 	b.waitForText("#election", "is the leader in term")
 	b.waitForText("#verdict", "2 of 3 members are up")
 	b.checkLegible()
-	b.screenshot("console-election")
-}
 
-func (b *tab) screenshot(name string) {
-	b.t.Helper()
-	if *screenshotDir == "" {
-		return
+	// The check itself must notice texts that run together.
+	b.eval(`document.querySelector('.events li').innerHTML = '<span>0.0 s</span>Member 1'`)
+	b.eval(`document.querySelector('.events li').style.display = 'flex'`)
+	if got, want := b.eval(legibleScript), `no gap: "0.0 s" "Member 1"`; got != want {
+		t.Errorf("the problems of a broken page are %q, want %q", got, want)
 	}
-	png, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
-	harness.Must(b.t, err)
-	if len(png) > 150<<10 {
-		b.t.Errorf("%s.png has %d bytes, too many for the README", name, len(png))
-	}
-	harness.Must(b.t, os.WriteFile(*screenshotDir+"/"+name+".png", png, 0o644))
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -109,6 +110,10 @@ func TestDemo(t *testing.T) {
 	if got := run(d.commands[1]); !strings.HasSuffix(got, "hello") {
 		t.Errorf("%s printed %q", d.commands[1], got)
 	}
+	undo := pontoontest.Binary(t) + harness.Submatches(`( undo --prefix .+)`, d.Stdout())[0]
+	if got := run(undo + " --yes"); !strings.Contains(got, "5 keys are back") {
+		t.Errorf("%s printed %q", undo, got)
+	}
 
 	if status, _ := d.control("POST", "stop", "wrong"); status != http.StatusForbidden {
 		t.Errorf("a request without the token got the status %d", status)
@@ -169,8 +174,12 @@ func TestDemoKeep(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	d := startDemo(t, "--keep", dir)
 	st := d.waitForState("some increments", func(st demoState) bool { return st.Count > 2 })
+	d.Want(http.StatusNoContent, http.MethodPut, "/v1/kv/config/checkout", "mine")
 	d.Stop()
 	d = startDemo(t, "--keep", dir)
+	if got := d.Want(http.StatusOK, http.MethodGet, "/v1/kv/config/checkout", "").Body; got != "mine" {
+		t.Errorf("the sample data has overwritten the user's value with %q", got)
+	}
 	if _, next := d.control("GET", "state", d.secret); next.Count <= st.Count {
 		t.Errorf("the counter was %d, and is %d after a restart", st.Count, next.Count)
 	}

@@ -101,7 +101,7 @@ func (s *machines) storeBackupsOffSite() {
 	s.run("PONTOON_BACKUP_RECIPIENT")
 	s.changeSettings()
 	poll.Within(s.T, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[3].Logged("backup written") })
-	s.run("pontoon verify")
+	s.run("pontoon verify", `--cluster "$id"`)
 }
 
 // A learner at another site takes over with its keys, leases and tokens, but without the writes that it has missed.

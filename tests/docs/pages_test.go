@@ -206,7 +206,7 @@ func procfile(t *testing.T) map[string][]string {
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
 	"(?:docker|kubectl) .*$|^(?:curl|etcdctl|consul|helm|redis-cli|systemctl|useradd) .*$|" +
-	"`(?:etcdctl|consul|helm|systemctl|--set|--wait)[^`]*`")
+	"`(?:etcdctl|etcdutl|consul|helm|systemctl|--set|--wait)[^`]*`")
 
 // TestReadmeNames checks that the flags and environment variables in the documents exist, and that their defaults are
 // correct.

@@ -1,5 +1,5 @@
-// Package demo runs a cluster of three members on this machine, for people who want to try Pontoon: it increments a
-// counter, and lets them stop and start members in the web console.
+// Package demo runs a cluster of three members on this machine, for people who want to try Pontoon: it writes sample
+// data, increments a counter, and lets them stop and start members in the web console.
 //
 // Two processes manage the members, so that nothing is left behind if one of them is killed. The user starts the first
 // one, which only waits ([Run]). It starts the second one, which does everything else ([Supervise]). Each of them stops

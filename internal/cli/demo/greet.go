@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
 	"syscall"
 
 	"pontoon/internal/base/logging"
@@ -15,14 +16,14 @@ func (s *supervisor) greet() {
 	write := fmt.Sprintf("curl -X PUT -d hello http://%s/my-key", local(s.ports.client(1)))
 	read := fmt.Sprintf("curl http://%s/my-key", local(s.ports.client(2)))
 	if _, err := exec.LookPath("curl"); err != nil {
-		write = fmt.Sprintf("%s put my-key hello --endpoints %s", os.Args[0], local(s.ports.client(1)))
-		read = fmt.Sprintf("%s get my-key --endpoints %s", os.Args[0], local(s.ports.client(2)))
+		write = fmt.Sprintf("%s put my-key hello --endpoints %s", programName(), local(s.ports.client(1)))
+		read = fmt.Sprintf("%s get my-key --endpoints %s", programName(), local(s.ports.client(2)))
 	}
 	end := "stop the members and delete their data"
 	if s.Keep != "" {
 		end = "stop the members; their data stays in " + s.dir
 	}
-	fmt.Fprintf(s.out, `Three members are running, and a counter increases twice a second.
+	fmt.Fprintf(s.out, `Three members are running, with sample data and a counter that increases twice a second.
 
 Console:  %s
 
@@ -31,12 +32,34 @@ Write to one member, read from another, and kill the leader:
   %s
   %s
   %s
-
+%s
 Press Ctrl-C to %s.
-`, s.address(s.console.token), write, read, s.killCommand(), end)
+`, s.address(s.console.token), write, read, s.killCommand(), s.undoHint(), end)
 	if !s.NoBrowser && hasDesktop() {
 		openBrowser(s.address(s.console.newCode()))
 	}
+}
+
+// undoHint returns a paragraph on how to undo the mistake in the sample data. Data from an earlier run gets no hint,
+// because the user may have changed it.
+func (s *supervisor) undoHint() string {
+	if !s.newData {
+		return ""
+	}
+	const format = `
+The folder %[1]s was deleted by mistake. Bring it back in the console (Keys > Recent changes and undo), or run:
+
+  %[2]s undo --prefix %[1]s --endpoints %[3]s
+`
+	return fmt.Sprintf(format, deletedFolder, programName(), strings.Join(s.ports.clients()[:2], ","))
+}
+
+// programName returns the command with which the user runs this binary.
+func programName() string {
+	if strings.Contains(os.Args[0], "/go-build") { // go run keeps the binary in such a directory
+		return "go run ."
+	}
+	return os.Args[0]
 }
 
 // address returns the address of the console. secret is the token or a code.

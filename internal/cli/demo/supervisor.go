@@ -35,7 +35,8 @@ type supervisor struct {
 
 	tasks   chan func()
 	members []*member
-	ready   bool   // the first write was acknowledged
+	newData bool   // the sample data was written in this run
+	ready   bool   // the first increment was acknowledged
 	count   int64  // last acknowledged value of the counter
 	leader  uint64 // 0 if unknown
 	outage  outage
@@ -83,7 +84,7 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 
 	s.console = newServer(s)
 	go func() { s.fail(s.console.serve(listener)) }()
-	go s.runCounter()
+	go s.runClients()
 	s.run()
 	if err := context.Cause(s.ctx); ctx.Err() == nil && !errors.Is(err, context.Canceled) {
 		return err
@@ -124,6 +125,17 @@ func (s *supervisor) run() {
 			return
 		}
 	}
+}
+
+// runClients writes the sample data, and then runs the counter.
+func (s *supervisor) runClients() {
+	written, err := addSamples(s.ctx, s.client)
+	if err != nil {
+		s.fail(err)
+		return
+	}
+	s.do(func() { s.newData = written })
+	s.runCounter()
 }
 
 // runCounter increments the counter until the demo ends.

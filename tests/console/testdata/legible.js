@@ -1,6 +1,7 @@
 // Evaluates to the problems that make the page hard to read, one per line.
 (() => {
   const minContrast = 4.5; // WCAG, level AA
+  const minGap = 2; // pixels
 
   function luminance(color) {
     const linear = part => (part <= 0.04045 ? part / 12.92 : ((part + 0.055) / 1.055) ** 2.4);
@@ -23,7 +24,46 @@
   const hasText = element => [...element.childNodes].some(node => node instanceof Text && node.data.trim());
   const name = element => `${element.localName}#${element.id} ${JSON.stringify(element.innerText.slice(0, 40))}`;
 
+  // isCutOff reports whether a line is below an element that hides its overflow, like a chart label that does not fit.
+  function isCutOff(line, element) {
+    if (!element) return false;
+    const hides = getComputedStyle(element).overflowY === 'hidden';
+    return (hides && line.top >= element.getBoundingClientRect().bottom) || isCutOff(line, element.parentElement);
+  }
+
+  // pieces returns the visible texts in a node, each with the rectangles of its lines.
+  function pieces(node) {
+    if (node instanceof Element) return node.checkVisibility() ? [...node.childNodes].flatMap(pieces) : [];
+    if (!(node instanceof Text) || !node.data.trim()) return [];
+    const range = new Range();
+    range.setStart(node, node.data.search(/\S/));
+    range.setEnd(node, node.data.trimEnd().length);
+    const lines = [...range.getClientRects()].filter(line => !isCutOff(line, node.parentElement));
+    return lines.length ? [{node, lines}] : [];
+  }
+
+  // box returns the element that lays out a text. Inline elements, such as a highlight within a word, do not count.
+  function box(node) {
+    const parent = node.parentElement;
+    return getComputedStyle(parent).display === 'inline' ? box(parent) : parent;
+  }
+
+  // runTogether reports whether two consecutive texts belong to separate boxes, but have no gap between them.
+  function runTogether(first, second) {
+    if (box(first.node) === box(second.node)) return false;
+    const end = first.lines.at(-1);
+    const start = second.lines[0];
+    const middle = (start.top + start.bottom) / 2;
+    const sameLine = end.top < middle && middle < end.bottom;
+    const isClipped = getComputedStyle(box(first.node)).overflowX !== 'visible';
+    const right = isClipped ? Math.min(end.right, box(first.node).getBoundingClientRect().right) : end.right;
+    return sameLine && end.left < start.right && start.left - right < minGap;
+  }
+
   const problems = [];
+  const texts = pieces(document.querySelector('dialog[open]') ?? document.body);
+  for (let i = 1; i < texts.length; i++)
+    if (runTogether(texts[i - 1], texts[i])) problems.push(`no gap: "${texts[i - 1].node.data}" "${texts[i].node.data}"`);
   for (const pane of visible('html, main, section, dialog, #list'))
     if (pane.scrollWidth > pane.clientWidth) problems.push(`too wide: ${name(pane)}`);
   for (const element of visible('body *').filter(hasText))

@@ -3,7 +3,8 @@
 import {$, byID, duration, el, home, isLongID, setText} from './lib.js';
 import {isUp, summarise, views} from './members.js';
 
-// The last election: {since, until, former, first, ballots, lines}. until is 0 while there is no leader.
+// The last election: {since, until, former, first, leader, term, ballots, lines}.
+// until is 0 while there is no leader.
 let election = null;
 let last = null; // what watchElection saw before: {at, leader, term}
 
@@ -17,7 +18,7 @@ export function watchElection() {
   if (!election || election.until) return;
   statuses.sort((a, b) => (b.vote === b.id) - (a.vote === a.id)).forEach(count);
   if (!leader) return;
-  election.until = Date.now();
+  Object.assign(election, {until: Date.now(), leader, term});
   tell(`Member ${leader} is the leader in term ${term}`);
 }
 
@@ -41,8 +42,10 @@ function count({id, term, vote}) {
   );
 }
 
-const tell = text =>
-  election.lines.some(line => line.text === text) || election.lines.push({text, at: Date.now() - election.since});
+// tell adds an event. Events have no times: the page learns of them by polling, which is slower than most elections.
+function tell(text) {
+  if (!election.lines.includes(text)) election.lines.push(text);
+}
 
 export function drawElection() {
   $('election').hidden = !election;
@@ -63,20 +66,16 @@ export function drawElection() {
   const fallen = isUp(former)
     ? `Member ${former} is no longer the leader`
     : `Member ${former}, the leader, stopped responding`;
-  const events = [...(former ? [{at: 0, text: fallen}] : []), ...lines].map(line =>
-    el('li', {}, el('span', {className: 'revision'}, `${(line.at / 1000).toFixed(1)} s`), line.text),
-  );
+  const events = (former ? [fallen, ...lines] : lines).map(text => el('li', {}, text));
   $('election').lastElementChild.replaceChildren(el('div', {}, ...votes), el('ol', {className: 'events'}, ...events));
 }
 
 function headline() {
   const {since, until, leader, term} = election,
-    took = `${(((until || Date.now()) - since) / 1000).toFixed(1)} s`,
+    took = `${((Date.now() - since) / 1000).toFixed(1)} s`,
     ago = until > 1 ? `, ${duration((Date.now() - until) / 1000)} ago` : '';
   if (!until) return `No leader for about ${took}`;
-  return since
-    ? `The last election${ago}: this page found the new leader after ${took}`
-    : `The last election: member ${leader} became the leader in term ${term}${ago}`;
+  return `The last election: member ${leader} became the leader in term ${term}${ago}`;
 }
 
 // mark returns the text in the box for a member's vote.
