@@ -61,6 +61,7 @@ public class Pontoon {
 
   public Pontoon() throws IOException, GeneralSecurityException {
     for (String member : ENDPOINTS.split(",")) {
+      member = member.replaceFirst("/$", "");
       members.add(member.contains("://") ? member : (CA == null ? "http://" : "https://") + member);
     }
     var builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1);
@@ -343,10 +344,14 @@ public class Pontoon {
     try (var lock = new Lock(name)) {
       var builder = new ProcessBuilder(command).inheritIO();
       builder.environment().put("PONTOON_FENCE", String.valueOf(lock.fence));
+      // The command must not outlive the lock, which expires after its TTL if this program is terminated.
+      Runnable killCommand = () -> ProcessHandle.current().descendants().forEach(ProcessHandle::destroyForcibly);
+      Runtime.getRuntime().addShutdownHook(new Thread(killCommand));
       var process = builder.start();
       while (!process.waitFor(50, TimeUnit.MILLISECONDS)) {
         if (!lock.isHeld()) {
-          process.destroyForcibly();
+          killCommand.run();
+          throw new IOException("lost the lock");
         }
       }
       return process.exitValue();

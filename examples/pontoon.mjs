@@ -20,6 +20,7 @@ import { setTimeout as sleep } from "node:timers/promises"
 const { PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN } = process.env
 const ca = PONTOON_CA && readFileSync(PONTOON_CA)
 const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")
+  .map(member => member.replace(/\/$/, ""))
   .map(member => member.includes("://") ? member : `http${ca ? "s" : ""}://${member}`)
 const TTL = 10_000 // milliseconds until a lock is released if its holder dies
 const RETRY_STATUSES = [429, 500, 502, 503, 504]
@@ -181,7 +182,11 @@ function pipe(input, [program, ...args]) {
 function runLocked(name, [program, ...args]) {
   return lock(name, (fence, lost) => new Promise((resolve, reject) => {
     const options = { env: { ...process.env, PONTOON_FENCE: fence }, stdio: "inherit", signal: lost, killSignal: "SIGKILL" }
-    spawn(program, args, options).on("error", reject).on("exit", code => resolve(code ?? 1))
+    // The command must not outlive the lock.
+    for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => child.kill("SIGKILL"))
+    const child = spawn(program, args, options)
+    child.on("error", error => reject(lost.reason ?? error))
+    child.on("exit", code => resolve(code ?? 1))
   }))
 }
 

@@ -27,8 +27,9 @@ import uuid
 from urllib.parse import quote
 
 CA, TOKEN = os.environ.get("PONTOON_CA"), os.environ.get("PONTOON_TOKEN")
-MEMBERS = [member if "://" in member else f"http{'s' if CA else ''}://{member}"
-           for member in os.environ.get("PONTOON_ENDPOINTS", "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")]
+ENDPOINTS = os.environ.get("PONTOON_ENDPOINTS") or "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380"
+SCHEME = "https://" if CA else "http://"
+MEMBERS = [("" if "://" in member else SCHEME) + member.rstrip("/") for member in ENDPOINTS.split(",")]
 HTTP = urllib.request.build_opener(
     urllib.request.ProxyHandler({}),  # ignore HTTP_PROXY
     urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=CA)),
@@ -199,7 +200,9 @@ def run_locked(name, command):
         # {"key": NAME, "create_revision": TOKEN}
         process = subprocess.Popen(command, env={**os.environ, "PONTOON_FENCE": lease.etag.strip('"')})
         try:
-            while process.poll() is None and lease.held():
+            while process.poll() is None:
+                if not lease.held():
+                    raise RuntimeError("lost the lock")
                 time.sleep(0.05)
         finally:
             process.kill()  # has no effect if the process has exited
@@ -241,3 +244,5 @@ if __name__ == "__main__":
         main(*sys.argv[1:])
     except (OSError, RuntimeError, subprocess.CalledProcessError) as error:
         sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(130)

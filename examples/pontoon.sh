@@ -24,6 +24,7 @@ curl() {
   command curl --noproxy '*' -K <(printf '%s\n' "$config") "$@"
 }
 IFS=, read -ra MEMBERS <<<"${PONTOON_ENDPOINTS:-127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380}"
+MEMBERS=("${MEMBERS[@]%/}")
 
 fail() {
   echo "$1" >&2
@@ -157,10 +158,14 @@ lock() {
   # The fencing token increases with each holder. Writes to other systems should contain it, so that they can
   # reject previous holders. For writes to Pontoon, use a transaction with this condition:
   # {"key": NAME, "create_revision": TOKEN}
-  PONTOON_FENCE=${ETAG//\"/} "$@" &
+  PONTOON_FENCE=${ETAG//\"/} "$@" <&0 &
   command=$!
   trap 'kill $command' TERM INT
-  (trap - TERM INT; keep_alive "$LEASE" "$start" $command; kill -9 $command) >/dev/null 2>&1 &
+  (
+    trap - TERM INT
+    keep_alive "$LEASE" "$start" $command
+    kill -9 $command 2>/dev/null && echo "lost the lock" >&2
+  ) >/dev/null &
   while kill -0 $command 2>/dev/null; do wait $command; done # a trap interrupts "wait"
   wait $command
   status=$?

@@ -28,10 +28,12 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -69,7 +71,7 @@ func newClient() (*client, error) {
 		if !strings.Contains(member, "://") {
 			member = scheme + member
 		}
-		c.members = append(c.members, member)
+		c.members = append(c.members, strings.TrimSuffix(member, "/"))
 	}
 	return c, nil
 }
@@ -358,15 +360,18 @@ func pipe(input []byte, command []string) ([]byte, error) {
 // runLocked runs a command while holding a lock. It kills the command if the lock is lost.
 func (c *client) runLocked(ctx context.Context, name string, command []string) error {
 	return c.lock(ctx, name, func(ctx context.Context, fence string) error {
+		ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM) // the command must not outlive the lock
+		defer stop()
 		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 		cmd.Env = append(os.Environ(), "PONTOON_FENCE="+fence)
 		cmd.Stdin = os.Stdin
 		cmd.Stdout = os.Stdout
 		cmd.Stderr = os.Stderr
-		if err := cmd.Run(); err != nil {
-			return err
+		err := cmd.Run()
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
 		}
-		return context.Cause(ctx)
+		return err
 	})
 }
 

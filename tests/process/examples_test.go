@@ -4,6 +4,7 @@ package process
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -14,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -262,9 +264,32 @@ func TestExamplesLostLock(t *testing.T) {
 			}))
 			defer member.Close()
 			env := []string{"PONTOON_ENDPOINTS=" + member.URL}
-			if code := runExample(t, exampleCommand(t, p.Language), env, "lock", "a", "sleep", "1000").Wait(); code == 0 {
+			lock := runExample(t, exampleCommand(t, p.Language), env, "lock", "a", "sleep", "1000")
+			if lock.Wait() == 0 {
 				t.Error("exit code 0")
 			}
+			poll.Until(t, "the error message", func() bool { return strings.Contains(lock.Stderr(), "lost the lock") })
+		})
+	}
+}
+
+// If a program is terminated while it holds a lock, its command does not continue without the lock.
+func TestExamplesTerminated(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 1)
+	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL + "/"} // the programs must remove the slash
+	for _, p := range examples.Programs() {
+		t.Run(p.Language, func(t *testing.T) {
+			lock := runExample(t, exampleCommand(t, p.Language), env, "lock", p.Language, "sh", "-c", "echo $$; exec sleep 100")
+			poll.Until(t, "the command to start", func() bool { return lock.Stdout() != "" })
+			s.Procs[1].Want(http.StatusOK, http.MethodGet, "/v1/kv/"+p.Language, "")
+
+			harness.Must(t, syscall.Kill(lock.PID(), syscall.SIGTERM))
+			poll.Until(t, "the command to exit", func() bool {
+				state, err := exec.Command("ps", "-o", "state=", "-p", strings.TrimSpace(lock.Stdout())).Output()
+				_, gone := errors.AsType[*exec.ExitError](err)
+				return gone || strings.HasPrefix(string(state), "Z")
+			})
 		})
 	}
 }
