@@ -8,12 +8,12 @@ metadata:
   labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+    matchLabels: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
   policyTypes: [Ingress]
   ingress: # only members can reach the peer port; an empty "from" allows all sources
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+            matchLabels: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
     - ports: [{port: 9121}, {port: 2379}]
       from: []
     - ports: [{port: 9122}]
@@ -29,7 +29,7 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+    matchLabels: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
 ---
 # Source: pontoon/templates/services.yaml
 apiVersion: v1
@@ -39,7 +39,7 @@ metadata:
   labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
 spec: # for clients: any member can serve them
   type: ClusterIP
-  selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  selector: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
   ports:
     - {name: clients, port: 9121}
     - {name: etcd, port: 2379}
@@ -53,7 +53,7 @@ metadata:
 spec: # one host name for each member
   clusterIP: None
   publishNotReadyAddresses: true # members are not ready until they have found the others
-  selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+  selector: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
   ports: [{name: peers, port: 12379}, {name: health, port: 9122}]
 
 ---
@@ -70,7 +70,7 @@ spec:
   podManagementPolicy: Parallel
   ordinals: {start: 1} # member IDs start at 1
   selector:
-    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+    matchLabels: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
   template:
     metadata:
       labels: {"app.kubernetes.io/instance":"pontoon","app.kubernetes.io/name":"pontoon"}
@@ -98,7 +98,7 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: "pontoon"}
+            matchLabels: {app.kubernetes.io/name: "pontoon", app.kubernetes.io/instance: "pontoon"}
       containers:
         - name: pontoon
           image: "localhost/pontoon:0.3.0"

@@ -14,7 +14,8 @@ global:
 # already contains "pontoon". Set this value before you install the chart: changing it later creates new volumes and an
 # empty cluster.
 fullnameOverride: ""
-commonLabels: {} # for all objects and pods, except the volume claims
+# Labels for all objects except the volume claims. app.kubernetes.io/name and app.kubernetes.io/instance are reserved.
+commonLabels: {}
 
 # The number of members: 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
 members: 3

@@ -4,9 +4,11 @@ package deploy
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -50,6 +52,7 @@ func TestChartRejectsMistakes(t *testing.T) {
 		"image.digest=latest":                            "digest",
 		"service.type=ExternalName":                      "type",
 		`podLabels.app\.kubernetes\.io/name=x`:           "podLabels",
+		"members=null":                                   "members",
 		"replicas=5":                                     "replicas",
 		"recover.member=4":                               "pod number",
 		"backup.url=/backups":                            "url",
@@ -112,6 +115,24 @@ func TestChartPlatformValues(t *testing.T) {
 		if got := field(objects, c.path); !strings.Contains(got, c.want) {
 			t.Errorf("%s is %s, which does not contain %s", c.path, got, c.want)
 		}
+	}
+}
+
+// Two clusters in one release do not select each other's pods.
+func TestChartAsSubcharts(t *testing.T) {
+	t.Parallel()
+	parent := t.TempDir()
+	harness.Must(t, os.CopyFS(parent+"/charts/pontoon", os.DirFS(chart)))
+	harness.WriteFile(t, parent, "Chart.yaml", `
+apiVersion: v2
+name: parent
+version: 1.0.0
+dependencies: [{name: pontoon, version: "*", alias: a}, {name: pontoon, version: "*", alias: b}]`)
+	objects := harness.RunTool(t, "helm", "template", parent, "--set", "a.fullnameOverride=a,b.fullnameOverride=b")
+	selectors := harness.Submatches(`(?m)^  selector: (.+)$`, objects)
+	slices.Sort(selectors)
+	if different := slices.Compact(selectors); len(different) != 2 {
+		t.Errorf("the Services have the selectors %q, want one for each cluster", different)
 	}
 }
 

@@ -6,14 +6,14 @@
 {{- $name }}
 {{- end }}
 
-{{/* The labels that select the members' pods. They must never change. */}}
+{{/* The labels that select the members' pods. They must never change. A subchart's name is its alias. */}}
 {{- define "pontoon.selector" -}}
-{app.kubernetes.io/name: pontoon, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+{app.kubernetes.io/name: {{ quote .Chart.Name }}, app.kubernetes.io/instance: {{ quote .Release.Name }}}
 {{- end }}
 
 {{/* The labels of all objects. */}}
 {{- define "pontoon.labels" -}}
-{{ merge (include "pontoon.selector" . | fromYaml) .Values.commonLabels | toJson }}
+{{ merge (include "pontoon.selector" . | fromYaml) (.Values.commonLabels | default dict) | toJson }}
 {{- end }}
 
 {{/* The user's affinity, plus the rule that keeps the members on separate nodes. */}}
@@ -61,7 +61,7 @@ the namespace and the name of the pod.
 */}}
 {{- define "pontoon.hosts" -}}
 {{- $root := first . }}{{ $name := include "pontoon.name" $root }}{{ $ns := index . 1 }}
-{{- $all := $root.Values.tls.extraNames }}
+{{- $all := $root.Values.tls.extraNames | default list }}
 {{- range list $name (print $name "-members") (print (last .) "." $name "-members") }}
 {{- $svc := print . "." $ns ".svc" }}
 {{- $all = concat $all (list . (print . "." $ns) $svc (print $svc "." $root.Values.clusterDomain)) }}

@@ -1,6 +1,6 @@
 {{- $name := include "pontoon.name" . }}
-{{- $labels := merge (include "pontoon.selector" . | fromYaml) .Values.monitoring.labels .Values.commonLabels | toJson }}
-{{- $job := print "pontoon/" .Release.Namespace "/" .Release.Name }}
+{{- $labels := merge (include "pontoon.selector" . | fromYaml) (.Values.monitoring.labels | default dict) (.Values.commonLabels | default dict) | toJson }}
+{{- $job := print "pontoon/" .Release.Namespace "/" (.Values.fullnameOverride | default .Release.Name) }}
 {{- if .Values.monitoring.serviceMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1

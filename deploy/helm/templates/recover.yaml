@@ -10,7 +10,8 @@ spec:
   backoffLimit: 0
   template:
     metadata: # without the labels that select members
-      labels: {{ merge dict $.Values.podLabels $.Values.commonLabels | toJson }}
+      labels: {{ merge dict ($.Values.podLabels | default dict) ($.Values.commonLabels | default dict) | toJson }}
+      annotations: {{ toJson $.Values.podAnnotations }}
     spec:
       {{- include "pontoon.podSettings" $ | nindent 6 }}
       {{- with ($.Values.affinity).nodeAffinity }}

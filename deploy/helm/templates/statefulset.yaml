@@ -21,7 +21,7 @@ spec:
     matchLabels: {{ $selector }}
   template:
     metadata:
-      labels: {{ merge (fromYaml $selector) .Values.podLabels .Values.commonLabels | toJson }}
+      labels: {{ merge (fromYaml $selector) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toJson }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}

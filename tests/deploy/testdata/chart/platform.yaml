@@ -21,3 +21,5 @@ extraVolumeMounts: [{name: backups, mountPath: /backups}]
 initContainers: [{name: prepare, image: busybox}]
 sidecars: [{name: upload, image: busybox}]
 recover: {member: 1}
+monitoring: {labels: null}
+tls: {extraNames: null}
