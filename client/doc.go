@@ -33,7 +33,7 @@
 // therefore reject a sustained rate of more than about 25,000 writes per second. Above that,
 // combine keys in a [Txn], or send an import.
 //
-// The go command cannot download Pontoon yet. To import this package, add your clone of the
+// No release has been published yet. To import this package, add your clone of the
 // repository to the go.mod of your program:
 //
 //	go mod edit -require=pontoon@v0.0.0 -replace=pontoon=$HOME/pontoon

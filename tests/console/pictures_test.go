@@ -27,9 +27,9 @@ func TestPictures(t *testing.T) {
 	b.waitForText("#verdict", "All three members are up")
 
 	b.click("nav a", "Keys")
-	b.clickRow("flags/")
-	b.clickRow("config/")
-	b.clickRow("checkout")
+	b.clickRow("flags/\n") // the line break excludes values that mention the folder
+	b.clickRow("config/\n")
+	b.clickRow("fastpay") // the value of config/checkout; other rows also contain "checkout"
 	b.waitForText("#history", "acmepay")
 	b.picture("console.png")
 

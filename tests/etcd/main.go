@@ -381,7 +381,7 @@ func (r results) read(out io.Reader, list []*known, verbose bool) error {
 			}
 			test.markParents(hasFailures)
 		case "pass", "skip":
-			if e.Action == "skip" && strings.HasPrefix(e.Package, "pontoon/") { // a program is not installed
+			if e.Action == "skip" && strings.HasPrefix(e.Package, "pontoon/tests/") { // a program is not installed
 				fmt.Print(output[test])
 			}
 			delete(r, test)

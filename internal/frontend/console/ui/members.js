@@ -94,7 +94,7 @@ export function verdict({voters, up, quorum, leader, spare}) {
     `${count}; member ${leader} is the leader`,
     spare
       ? `The cluster survives the failure of ${spare === 1 ? 'one member' : `${inWords(spare)} members`}. ` +
-        'If the leader fails, writes are delayed by about a second.'
+        'If the leader fails, writes are delayed by up to about a second.'
       : `If one ${all ? '' : 'more '}fails, writes stop until a majority is up again. ` +
         'Reads fail too, unless they ask for stale data. No acknowledged write will be lost.',
   ];
