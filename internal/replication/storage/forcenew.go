@@ -75,9 +75,11 @@ func (l *Loaded) forcedCluster() (*Loaded, error) {
 	}
 
 	// The lost members may have acknowledged changes that this log does not contain, so their revisions are skipped.
-	revision := kv.SkipTo(l.State.Revision(), time.Now())
+	now := time.Now()
+	revision := kv.SkipTo(l.State.Revision(), now)
 	var skip [][]byte
 	for _, c := range kv.Skip(revision, "pontoon/recover/"+crand.Text()) {
+		c.Wall = now.UnixMilli() // the new history starts at this time
 		skip = append(skip, kv.AppendCommand(nil, &c))
 	}
 	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, skip...)) // a batch that belongs to no member

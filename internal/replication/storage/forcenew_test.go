@@ -90,6 +90,9 @@ func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 			disktest.Apply(t, r.State, e)
 		}
 	}
+	if start := r.State.History().FirstTime(); time.Since(start) > time.Hour {
+		t.Errorf("the history starts at %v, not at the time of the recovery", start)
+	}
 	// Clients of the lost members have seen revisions and lease IDs that are not in this log.
 	grant := &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Minute}}}
 	lease := r.State.Apply(r.Last()+1, grant, nil)[0].Lease.ID
