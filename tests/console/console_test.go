@@ -522,7 +522,7 @@ func TestConsoleWithTLS(t *testing.T) {
 
 	b.click("#help-open", "?")
 	b.click("#languages button", "Python")
-	b.waitForText("#usage", `"PONTOON_ENDPOINTS", "`+s.Procs[1].URL+`"`)
+	b.waitForText("#usage", `"PONTOON_ENDPOINTS") or "`+s.Procs[1].URL+`"`)
 	b.waitForText("#run", "PONTOON_CA=ca.pem python3 pontoon.py get web/my-key")
 	b.waitForText("#version", "logged in with the token web")
 	b.click("#log-out", "Log out")
