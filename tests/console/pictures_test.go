@@ -37,6 +37,7 @@ func TestPictures(t *testing.T) {
 	b.click("#demo button", "Stop the leader")
 	b.waitForText("#demo", "ms, and none was lost")
 	b.waitForText("#election", "is the leader in term")
+	b.waitForText("#election", "votes for member")
 	b.waitForText("#verdict", "2 of 3 members are up")
 	b.picture("console-election.png")
 }

@@ -15,11 +15,10 @@ export function watchElection() {
     election = {since: last.at, until: 0, former: last.leader, first: last.term, ballots: new Map(), lines: []};
   last = {at: Date.now(), leader, term};
   if (!election && leader && statuses.length > 1) election = recall(leader, term, statuses);
-  if (!election || election.until) return;
+  if (!election?.since) return;
+  // Counting continues after the election, because a voter's status can arrive later than the winner's.
   statuses.sort((a, b) => (b.vote === b.id) - (a.vote === a.id)).forEach(count);
-  if (!leader) return;
-  Object.assign(election, {until: Date.now(), leader, term});
-  tell(`Member ${leader} is the leader in term ${term}`);
+  if (leader && !election.until) Object.assign(election, {until: Date.now(), leader, term});
 }
 
 // recall returns the latest election according to the members, which keep their votes. So this page can also show an
@@ -44,7 +43,9 @@ function count({id, term, vote}) {
 
 // tell adds an event. Events have no times: the page learns of them by polling, which is slower than most elections.
 function tell(text) {
-  if (!election.lines.includes(text)) election.lines.push(text);
+  if (election.lines.includes(text)) return;
+  election.lines.push(text);
+  election.drawn = false;
 }
 
 export function drawElection() {
@@ -67,6 +68,8 @@ export function drawElection() {
     ? `Member ${former} is no longer the leader`
     : `Member ${former}, the leader, stopped responding`;
   const events = (former ? [fallen, ...lines] : lines).map(text => el('li', {}, text));
+  if (election.since && election.until)
+    events.push(el('li', {}, `Member ${election.leader} is the leader in term ${election.term}`));
   $('election').lastElementChild.replaceChildren(el('div', {}, ...votes), el('ol', {className: 'events'}, ...events));
 }
 
