@@ -23,4 +23,7 @@ type BackupStatus struct {
 	Local  bool      `json:"local"`           // they are on the same file system as the data directory
 	Latest Backup    `json:"latest,omitzero"` // the newest complete backup; zero if there is none yet
 	Oldest time.Time `json:"oldest,omitzero"` // the time of the oldest backup
+
+	// Encrypted is true if the member encrypts its backups. It has no private key, so undo cannot use them.
+	Encrypted bool `json:"encrypted,omitempty"`
 }

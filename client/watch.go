@@ -164,7 +164,7 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		w.pause = minRetryDelay
 		if change.Compacted {
 			return &Error{
-				Title:           "Revision compacted",
+				Title:           "Not in the history",
 				Status:          http.StatusGone,
 				Code:            api.CodeRevisionCompacted,
 				Detail:          fmt.Sprintf("changes up to revision %d are no longer available", change.CompactRevision),

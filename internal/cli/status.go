@@ -202,14 +202,18 @@ func (s survey) table() string {
 	return table(rows)
 }
 
-// describeUndo says how far back undo reaches.
+// describeUndo says how far back undo reaches. It mentions backups only if they reach further than the history.
 func (s survey) describeUndo(now time.Time) string {
 	text := "no change has a recorded time yet" // changes that were made in etcd have none
-	if since := s.historyStart(); !since.IsZero() {
-		text = fmt.Sprintf("every change since %s (%s)", since.In(now.Location()).Format("Mon 15:04"), roughly(now.Sub(since)))
+	since := s.historyStart()
+	if !since.IsZero() {
+		text = fmt.Sprintf("every change since %s (%s)", formatTime(since, now), roughly(now.Sub(since)))
 	}
-	if oldest := s.oldestBackup(); !oldest.IsZero() {
-		text += "; from backups, back to " + oldest.In(now.Location()).Format("Jan 2 15:04")
+
+	oldest := s.oldestBackupForUndo()
+	reachesFurther := since.IsZero() || oldest.Before(since)
+	if !oldest.IsZero() && reachesFurther {
+		text += "; from backups, back to " + formatTime(oldest, now)
 	}
 	return text
 }

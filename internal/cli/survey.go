@@ -182,10 +182,10 @@ func (s survey) latestBackup() (latest api.Backup) {
 	return latest
 }
 
-// oldestBackup returns the time of the oldest backup of any member, or the zero value.
-func (s survey) oldestBackup() (oldest time.Time) {
+// oldestBackupForUndo returns the time of the oldest backup that any member can read, or the zero value.
+func (s survey) oldestBackupForUndo() (oldest time.Time) {
 	for _, b := range s.backups() {
-		if b.Oldest.IsZero() {
+		if b.Oldest.IsZero() || b.Encrypted {
 			continue
 		}
 		if oldest.IsZero() || b.Oldest.Before(oldest) {

@@ -44,6 +44,6 @@ func TestConsoleBackups(t *testing.T) {
 	b.click("nav a", "Cluster")
 	b.waitForText("#health", "Healthy")
 	b.waitForText("#latest-backup", "the latest was written 41 min ago, with 1,210 keys")
-	oldest := b.eval(`new Date(Date.now() - 7 * 86400e3).toLocaleString('en', {month: 'short', day: 'numeric'})`)
+	oldest := b.eval(`new Date(Date.now() - 7 * 86400e3).toLocaleDateString('sv')`) // as in ISO 8601
 	b.waitForText("#undo-reach", "(30 h); from backups, back to "+oldest)
 }

@@ -35,7 +35,7 @@ var (
 		"send smaller requests, or give the member more memory")
 
 	// Revisions and watches.
-	Compacted = New(api.CodeRevisionCompacted, "Revision compacted", "the revision is no longer in the history",
+	Compacted = New(api.CodeRevisionCompacted, "Not in the history", "the revision is no longer in the history",
 		"read the current data instead, and continue from its revision; a watch with initial=true does both")
 	FutureRevision = New(api.CodeFutureRevision, "Future revision", "the store has not reached the revision",
 		"use a revision from an earlier response of this cluster; min_revision=N waits for one")

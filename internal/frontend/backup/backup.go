@@ -103,6 +103,7 @@ func (s *Schedule) Status() *api.BackupStatus {
 	status := s.status.Load()
 	status.Dir = s.Dir
 	status.Local = s.local.Load()
+	status.Encrypted = len(s.Recipients) > 0
 	return &status
 }
 

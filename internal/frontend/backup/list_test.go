@@ -84,6 +84,15 @@ func TestStatus(t *testing.T) {
 	})
 }
 
+func TestStatusOfEncryptedBackups(t *testing.T) {
+	s := schedule(t.TempDir())
+	_, recipient := newIdentity(t)
+	s.Recipients = []string{recipient}
+	if !s.Status().Encrypted {
+		t.Error("the status does not say that the backups are encrypted")
+	}
+}
+
 func TestNewestUpToTime(t *testing.T) {
 	dir := t.TempDir()
 	write(t, dir, named(1, "010000"), named(2, "020000"), named(3, "19700101T000000"), named(4, "030000"))

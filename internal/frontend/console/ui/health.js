@@ -3,6 +3,7 @@
 
 import {$, duration, el, plural, setText} from './lib.js';
 import {members, views} from './members.js';
+import {formatTime} from './times.js';
 
 export function drawHealth() {
   if (!members().every(({id}) => views.has(id))) return; // some have not been asked yet
@@ -47,20 +48,19 @@ function drawProblems(problems) {
 }
 
 const secondsSince = time => (Date.now() - new Date(time)) / 1000;
-const format = (time, options) => new Date(time).toLocaleString('en', options);
 
+// describeUndo says how far back undo reaches. It mentions backups only if they reach further than the history.
 function describeUndo(statuses, backups) {
   const [current] = statuses.filter(status => !status.diverged).sort((a, b) => b.applied_index - a.applied_index);
   const since = current?.history?.since;
   let text = 'no change has a recorded time yet';
-  if (since) {
-    const when = format(since, {weekday: 'short', hour: '2-digit', minute: '2-digit', hourCycle: 'h23'});
-    text = `every change since ${when} (${duration(secondsSince(since))})`;
-  }
+  if (since) text = `every change since ${formatTime(since)} (${duration(secondsSince(since))})`;
 
-  const starts = backups.filter(({oldest}) => oldest).map(({oldest}) => new Date(oldest));
-  const dayAndTime = {month: 'short', day: 'numeric', hour: 'numeric', minute: 'numeric'};
-  if (starts.length) text += `; from backups, back to ${format(Math.min(...starts), dayAndTime)}`;
+  const starts = backups
+    .filter(({oldest, encrypted}) => oldest && !encrypted)
+    .map(({oldest}) => new Date(oldest))
+    .filter(oldest => !since || oldest < new Date(since));
+  if (starts.length) text += `; from backups, back to ${formatTime(Math.min(...starts))}`;
   return text;
 }
 
