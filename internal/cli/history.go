@@ -75,7 +75,8 @@ func actionTable(actions []api.Action, now time.Time) string {
 	byStart := func(a, b api.Action) int { return cmp.Compare(a.FirstRevision, b.FirstRevision) }
 	rows := []string{"REVISION\tTIME\tBY\tCHANGE"}
 	for _, a := range slices.SortedFunc(slices.Values(actions), byStart) {
-		rows = append(rows, strings.Join([]string{a.Change(), formatTime(a.Time, now), author(&a), describeAction(&a)}, "\t"))
+		columns := []string{a.Change(), formatTime(a.Time, now), author(&a), describeAction(&a, now)}
+		rows = append(rows, strings.Join(columns, "\t"))
 	}
 	return table(rows)
 }
@@ -88,10 +89,12 @@ func author(a *api.Action) string {
 }
 
 // describeAction returns what an action did, such as "deleted 500 keys under app/".
-func describeAction(a *api.Action) string {
+func describeAction(a *api.Action, now time.Time) string {
 	switch {
 	case a.Key != "" && a.Deleted > 0:
 		return "deleted " + oneLine(a.Key)
+	case a.Key != "" && a.FirstRevision < a.LastRevision:
+		return "wrote " + oneLine(a.Key) + " repeatedly, until " + formatTime(a.LastTime, now)
 	case a.Key != "":
 		return "wrote " + oneLine(a.Key)
 	}

@@ -125,6 +125,22 @@ func TestUndoAsksOtherMembers(t *testing.T) {
 	}
 }
 
+func TestHistoryOfRepeatedWrites(t *testing.T) {
+	now := time.Date(2030, 1, 2, 15, 0, 0, 0, time.UTC)
+	once := api.Action{FirstRevision: 2, LastRevision: 2, Time: now.Add(-time.Hour), Written: 1, Key: "counter"}
+	repeated := once
+	repeated.FirstRevision = 3
+	repeated.LastRevision = 90
+	repeated.LastTime = now.Add(-time.Minute)
+
+	const want = "REVISION  TIME            BY       CHANGE\n" +
+		"2         today 14:00:00  unknown  wrote counter\n" +
+		"3-90      today 14:00:00  unknown  wrote counter repeatedly, until today 14:59:00\n"
+	if got := actionTable([]api.Action{repeated, once}, now); got != want {
+		t.Errorf("got:\n%swant:\n%s", got, want)
+	}
+}
+
 func TestChooseDelete(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)

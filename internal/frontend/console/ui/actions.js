@@ -3,6 +3,7 @@
 
 import {keyText, plural, query, toKey} from './lib.js';
 import {longRead} from './longread.js';
+import {formatTime} from './times.js';
 
 // listActions returns the response of GET /v1/changes, or null if it is no longer wanted. The items are sorted by their
 // start, newest first, so that an action keeps its place while it continues.
@@ -34,4 +35,10 @@ export function effectOf({key, prefix, written, deleted}) {
   const text = effects.join(' and ');
   if (!prefix) return text;
   return prefix.endsWith('/') ? `${text} under ` : `${text} starting with `;
+}
+
+// periodOf returns when an action took place. It includes the end if the action wrote a single key repeatedly.
+export function periodOf({key, first_revision, last_revision, time, last_time}) {
+  const isRepeated = key && first_revision < last_revision;
+  return isRepeated ? `repeatedly, from ${formatTime(time)} until ${formatTime(last_time)}` : formatTime(time);
 }

@@ -1,9 +1,9 @@
 // The list of recent changes, with one row for each action. It fills the right pane while no key is selected.
 
 import {$, el, explain, home, keyPath, setText, toKey} from './lib.js';
-import {authorOf, changeOf, effectOf, listActions, nameOf} from './actions.js';
+import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './actions.js';
 import {mayWrite, mayWriteSome} from './rights.js';
-import {formatTime, localTime} from './times.js';
+import {localTime} from './times.js';
 import {undoChange} from './undo.js';
 
 const limit = 50; // rows
@@ -116,7 +116,7 @@ function fillRow(row, action) {
   const [effect, name, time, author, revision] = row.querySelectorAll('span, a');
   setText(effect, effectOf(action));
   setText(name, nameOf(action));
-  setText(time, formatTime(action.time));
+  setText(time, periodOf(action));
   setText(author, `by ${authorOf(action)}`);
   setText(revision, `revision ${changeOf(action)}`);
 
