@@ -431,7 +431,7 @@ func TestCommandsWithClientCertificate(t *testing.T) {
 
 	wantCommand(t, "status"+to, 0, "leader")
 	wantCommand(t, to+" ls", 0, "app/a")
-	wantCommand(t, "backup "+backup+to, 0, "1 keys")
+	wantCommand(t, "backup "+backup+to, 0, "1 key ")
 	wantCommand(t, "del --prefix app/"+to, 0, "--change 3")
 	wantCommand(t, "history"+to, 0, "deleted app/a")
 	wantCommand(t, "undo --prefix app/ --yes"+to, 0, "1 key is back")
@@ -488,7 +488,7 @@ func TestEtcdPortRestoresOnlyUsers(t *testing.T) {
 	_, created := clientPort.send(`POST /v1/tokens {"name":"a","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`)
 	token := regexp.MustCompile(`ptn_\w+`).FindString(created)
 	backup := filepath.Join(t.TempDir(), "backup")
-	wantCommand(t, "backup "+backup+" --token "+token+" --endpoints "+clientPort.url, 0, "1 tokens")
+	wantCommand(t, "backup "+backup+" --token "+token+" --endpoints "+clientPort.url, 0, "1 token ")
 
 	m := startEtcdMember(t, "")
 	restore := "restore --yes --tokens " + backup + " --endpoints " + m.url

@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
@@ -155,10 +156,11 @@ func backupTable(backups []api.Backup, now time.Time) string {
 
 // summarize returns a one-line summary of a backup.
 func summarize(end api.Trailer) string {
+	content := english.Plural(int(end.Items), "key", "")
 	if end.Tokens > 0 {
-		return fmt.Sprintf("%d keys and %d tokens at revision %d\n", end.Items, end.Tokens, end.Revision)
+		content += " and " + english.Plural(int(end.Tokens), "token", "")
 	}
-	return fmt.Sprintf("%d keys at revision %d\n", end.Items, end.Revision)
+	return fmt.Sprintf("%s at revision %d\n", content, end.Revision)
 }
 
 // stage creates the file that a backup is written to before it gets its name. Only this user can read it.

@@ -14,6 +14,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
@@ -287,7 +288,8 @@ func (r *restore) reportRestored(done api.Imported) error {
 	if done.Skipped > 0 {
 		expired = fmt.Sprintf(", %d had expired", done.Skipped)
 	}
-	return r.report(done, fmt.Sprintf("%d keys restored%s; the store is at revision %d\n", done.Put, expired, done.Revision))
+	keys := english.Plural(int(done.Put), "key", "")
+	return r.report(done, fmt.Sprintf("%s restored%s; the store is at revision %d\n", keys, expired, done.Revision))
 }
 
 // unfinished returns the error for a restore that failed, or that was stopped by a signal.

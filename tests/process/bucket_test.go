@@ -117,7 +117,7 @@ func TestBucketFaults(t *testing.T) {
 			s.Start(1)
 			s.Procs[1].WaitForLog("backup written")
 			s.Procs[1].Stop()
-			if out := verify(); strings.Contains(out, "complete: 1 keys") {
+			if out := verify(); strings.Contains(out, "complete: 1 key ") {
 				t.Errorf("the newest backup lacks the later writes: %s", out)
 			}
 		})

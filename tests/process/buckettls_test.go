@@ -89,7 +89,7 @@ func TestPrivateBucket(t *testing.T) {
 		t.Helper()
 		all := slices.Concat(env, changes, []string{"PONTOON_SECRET_FILE=" + secretFile, "PONTOON_ENDPOINTS=" + s.ClientURL(1)})
 		out, err := harness.Command(s.Dir, all, s.Binary, args...).CombinedOutput()
-		if !strings.Contains(string(out), want) || (err == nil) != strings.Contains(string(out), "keys at revision") {
+		if !strings.Contains(string(out), want) || (err == nil) != strings.Contains(string(out), "key at revision") {
 			t.Errorf("%s with %s: %v: %s\nwant %q", args, changes, err, out, want)
 		}
 	}
@@ -100,8 +100,8 @@ func TestPrivateBucket(t *testing.T) {
 		changes []string
 		want    string
 	}{
-		{nil, "complete: 1 keys"},
-		{hosted, "complete: 1 keys"},
+		{nil, "complete: 1 key "},
+		{hosted, "complete: 1 key "},
 		{[]string{"AWS_S3_FORCE_PATH_STYLE=maybe"}, "must be true or false"},
 		{[]string{"AWS_CA_BUNDLE="}, "set AWS_CA_BUNDLE"},
 		{[]string{"AWS_CA_BUNDLE=" + os.DevNull}, "has no certificate"},
@@ -113,6 +113,6 @@ func TestPrivateBucket(t *testing.T) {
 		pontoon(c.want, c.changes, "verify", "s3://my-backups/p")
 	}
 
-	pontoon("1 keys at revision", nil, "backup", planted)
+	pontoon("1 key at revision", nil, "backup", planted)
 	pontoon("skipped "+planted+" is not authenticated", nil, "verify", "s3://my-backups/p", "--cluster", "abc")
 }
