@@ -57,7 +57,7 @@ func startDemo(t *testing.T, args ...string) *demo {
 type demoState struct {
 	Count   int64
 	Stopped []int
-	PauseMS int64 `json:"pause_ms"`
+	Summary string
 	Lost    bool
 }
 
@@ -125,7 +125,7 @@ func TestDemo(t *testing.T) {
 	}
 	_, before := d.control("POST", "stop", d.secret)
 	after := d.waitForState("writes after the leader was stopped", func(st demoState) bool {
-		return st.PauseMS > 0 && st.Count > before.Count+1
+		return strings.Contains(st.Summary, "Writes paused for") && st.Count > before.Count+1
 	})
 	if len(after.Stopped) != 1 || after.Lost {
 		t.Errorf("unexpected state after the leader was stopped: %+v", after)

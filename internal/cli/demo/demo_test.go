@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"pontoon/client"
 )
@@ -76,6 +77,11 @@ func TestMajorityStopped(t *testing.T) {
 	s.memberEnded(s.members[1], -1)
 	if !strings.Contains(out.String(), "Member 2 was stopped, too. Writes wait") {
 		t.Errorf("with one of three members: %q", out.String())
+	}
+
+	s.endOutage(s.outage.since, s.outage.since.Add(24*time.Second))
+	if !strings.Contains(out.String(), "A majority is running again. Writes waited for 24.0 s") {
+		t.Errorf("after the outage: %q", out.String())
 	}
 }
 

@@ -162,16 +162,17 @@ func (s *supervisor) memberEnded(m *member, code int) {
 	if code > 0 {
 		fmt.Fprintf(s.out, "\nMember %d has ended: %s\nIts log is %s\n", m.id, s.lastLogLine(m), s.logFile(m))
 	}
+
+	if s.outage.member == 0 || s.outage.pause != 0 { // otherwise, writes are already waiting
+		s.outage = outage{member: m.id, since: time.Now()}
+	}
 	if len(s.members)-len(s.stoppedMembers()) == 1 {
+		s.outage.majorityLost = true
 		next := "Start them in the console."
 		if !m.restart.IsZero() {
 			next = fmt.Sprintf("Killed members start again after %v.", restartDelay)
 		}
 		fmt.Fprintf(s.out, "\nMember %d was stopped, too. Writes wait until two members are running. %s\n", m.id, next)
-	}
-
-	if s.outage.member == 0 || s.outage.pause != 0 { // otherwise, writes are already waiting
-		s.outage = outage{member: m.id, since: time.Now()}
 	}
 	wait.Signal(s.wakeCounter)
 }

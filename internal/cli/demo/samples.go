@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"pontoon/client"
-	"pontoon/internal/base/wait"
 )
 
 // The sample data models an online shop.
@@ -79,38 +78,32 @@ func checkoutConfig(provider string, timeoutMS, retries int) string {
 	return fmt.Sprintf(format, provider, timeoutMS, retries)
 }
 
-// addSamples waits for the cluster, and keeps the services registered until ctx is canceled. It writes the other
-// samples only to an empty store, so that --keep preserves the user's changes, and reports whether it did.
-func addSamples(ctx context.Context, c *client.Client) (written bool, err error) {
-	empty, err := isEmpty(ctx, c)
+// waitForCluster waits until the members serve clients, and reports whether the store has no keys.
+func waitForCluster(ctx context.Context, c *client.Client) (empty bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	list, err := c.List(ctx, client.Range{}, &client.ListOptions{Limit: 1}) // retries until the deadline
 	if err != nil {
-		return false, err
+		return false, fmt.Errorf("could not read from the members: %w", err)
 	}
-	for _, service := range sampleServices {
-		// Register fails if the user takes over the key or turns on authentication. The demo works without the service.
-		go func() { _ = c.Register(ctx, service.key, []byte(service.address), serviceTTL) }()
-	}
-	if !empty {
-		return false, nil
-	}
-
-	for _, ops := range sampleChanges {
-		if _, err := c.Txn(ctx, client.Txn{Then: ops}); err != nil {
-			return false, fmt.Errorf("could not write the sample data: %w", err)
-		}
-	}
-	return true, nil
+	return len(list.Items) == 0, nil
 }
 
-// isEmpty reports whether the store has no keys. It retries until the members have started or ctx is canceled.
-func isEmpty(ctx context.Context, c *client.Client) (bool, error) {
-	for {
-		list, err := c.List(ctx, client.Range{}, &client.ListOptions{Limit: 1})
-		if err == nil {
-			return len(list.Items) == 0, nil
+// writeSamples writes all sample data except the services.
+func writeSamples(ctx context.Context, c *client.Client) error {
+	for _, ops := range sampleChanges {
+		if _, err := c.Txn(ctx, client.Txn{Then: ops}); err != nil {
+			return fmt.Errorf("could not write the sample data: %w", err)
 		}
-		if err := wait.Sleep(ctx, interval); err != nil {
-			return false, err
-		}
+	}
+	return nil
+}
+
+// register keeps a service registered until the demo ends. If that fails, for example because the user has turned on
+// authentication, the demo continues without the service.
+func (s *supervisor) register(key, address string) {
+	err := s.client.Register(s.ctx, key, []byte(address), serviceTTL)
+	if s.ctx.Err() == nil {
+		s.do(func() { fmt.Fprintf(s.out, "\nThe demo no longer renews %s: %v\n", key, err) })
 	}
 }

@@ -96,7 +96,7 @@ type state struct {
 	Leader  uint64   `json:"leader"`            // 0 if unknown
 	Stopped []uint64 `json:"stopped"`           // members that are not running
 	Outage  uint64   `json:"outage"`            // the member that stopped last, or 0 if none has stopped
-	PauseMS int64    `json:"pause_ms"`          // how long writes paused then, or 0 while they are still paused
+	Summary string   `json:"summary"`           // how long writes paused then; empty while they are still paused
 	Failure string   `json:"failure,omitempty"` // why writes fail
 	Lost    bool     `json:"lost"`              // an acknowledged write was lost
 }
@@ -152,7 +152,7 @@ func (s *supervisor) describe(to *state) {
 	to.Leader = s.leader
 	to.Lost = s.lost
 	to.Outage = s.outage.member
-	to.PauseMS = s.outage.pause.Milliseconds()
+	to.Summary = s.outage.summary()
 	if s.failure != nil {
 		to.Failure = s.failure.Error()
 	}

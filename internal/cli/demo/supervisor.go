@@ -17,6 +17,7 @@ import (
 const (
 	interval     = 500 * time.Millisecond // between increments
 	slowStart    = 3 * time.Second        // after which the user is asked for patience
+	startTimeout = 2 * time.Minute        // until the members must serve clients
 	restartDelay = 10 * time.Second       // for members that were killed, but not in the console
 	killTimeout  = 5 * time.Second        // until a killed process has ended
 )
@@ -49,6 +50,8 @@ type outage struct {
 	member uint64 // 0 until a member has stopped
 	since  time.Time
 	pause  time.Duration // until the first success of a write that was sent later, or 0 before that
+
+	majorityLost bool // writes had to wait for a member to start, not just for an election
 }
 
 // Supervise runs the members, the counter and the console until ctx or standard input ends. dir is for the data.
@@ -127,14 +130,24 @@ func (s *supervisor) run() {
 	}
 }
 
-// runClients writes the sample data, and then runs the counter.
+// runClients registers the services, writes the other sample data, and then runs the counter.
 func (s *supervisor) runClients() {
-	written, err := addSamples(s.ctx, s.client)
+	empty, err := waitForCluster(s.ctx, s.client)
 	if err != nil {
 		s.fail(err)
 		return
 	}
-	s.do(func() { s.newData = written })
+	for _, service := range sampleServices {
+		go s.register(service.key, service.address)
+	}
+
+	if empty { // otherwise, the store contains the user's changes from an earlier run with --keep
+		if err := writeSamples(s.ctx, s.client); err != nil {
+			s.fail(err)
+			return
+		}
+		s.do(func() { s.newData = true })
+	}
 	s.runCounter()
 }
 
@@ -180,6 +193,16 @@ func (s *supervisor) endOutage(sent, done time.Time) {
 		return
 	}
 	o.pause = max(done.Sub(o.since), time.Millisecond)
-	fmt.Fprintf(s.out, "\nMember %d was stopped. Writes paused for %d ms, and none was lost.\n"+
-		"Member %d is the leader. To kill it, too: %s\n", o.member, o.pause.Milliseconds(), s.leader, s.killCommand())
+	fmt.Fprintf(s.out, "\n%s\nMember %d is the leader. To kill it, too: %s\n", o.summary(), s.leader, s.killCommand())
+}
+
+// summary describes an outage that has ended. It is empty while writes are still waiting.
+func (o *outage) summary() string {
+	switch {
+	case o.pause == 0:
+		return ""
+	case o.majorityLost:
+		return fmt.Sprintf("A majority is running again. Writes waited for %.1f s, and none was lost.", o.pause.Seconds())
+	}
+	return fmt.Sprintf("Member %d was stopped. Writes paused for %d ms, and none was lost.", o.member, o.pause.Milliseconds())
 }

@@ -42,10 +42,10 @@ function describe(now) {
   if (now.problem) return `${now.problem}.`;
   if (now.failure && now.stopped.length < 2) return `Writes fail: ${now.failure}.`;
   if (!now.outage) return 'It increases twice a second. Stop the leader, and see what happens to the writes.';
-  if (!now.pause_ms && now.stopped.length > 1)
+  if (now.summary) return now.summary;
+  if (now.stopped.length > 1)
     return `Writes wait, because ${inWords(now.stopped.length)} of three members are stopped. Start them again.`;
-  if (!now.pause_ms) return `Member ${now.outage} was stopped. Writes wait for a new leader.`;
-  return `Member ${now.outage} was stopped. Writes paused for ${number(now.pause_ms)} ms, and none was lost.`;
+  return 'Writes wait for a new leader.';
 }
 
 function draw(now) {
@@ -59,7 +59,7 @@ function draw(now) {
   start.hidden = !now.stopped.length;
   start.disabled = false;
   setText(start, `Start ${members(now.stopped)}`);
-  if (now.outage && !now.pause_ms) dispatchEvent(new Event('hashchange')); // makes the page look for votes immediately
+  if (now.outage && !now.summary) dispatchEvent(new Event('hashchange')); // makes the page look for votes immediately
 }
 
 async function run() {
