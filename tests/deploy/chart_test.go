@@ -134,6 +134,13 @@ dependencies: [{name: pontoon, version: "*", alias: a}, {name: pontoon, version:
 	if different := slices.Compact(selectors); len(different) != 2 {
 		t.Errorf("the Services have the selectors %q, want one for each cluster", different)
 	}
+
+	// The runbook's command for recovering a subchart.
+	job := harness.RunTool(t, "helm", "template", parent, "-s", "charts/b/templates/recover.yaml",
+		"--set", "a.fullnameOverride=a,b.fullnameOverride=b", "--set", "b.recover.member=2")
+	if !strings.Contains(job, "claimName: data-b-2") {
+		t.Errorf("the job does not use the volume of the second pod:\n%s", job)
+	}
 }
 
 // field formats a part of a YAML value. path consists of keys and indexes, separated by dots.
