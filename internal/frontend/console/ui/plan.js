@@ -18,14 +18,15 @@ export const changesKeys = plan => plan.create.count + plan.overwrite.count + pl
 
 const warning = text => el('p', {className: 'warning'}, text);
 
-// describePlan returns the elements that show a plan for a change or a backup.
+// describePlan returns the elements that show a plan for a change or a backup. Warnings precede the keys, so that
+// they are visible without scrolling.
 export function describePlan(plan) {
   const parts = [plan.backup ? warning(describeBackup(plan)) : describeChange(plan.change)];
-  for (const [group, heading] of Object.entries(groups)) parts.push(...describeGroup(plan[group], heading));
-  if (!changesKeys(plan)) parts.push(el('h3', {}, 'Nothing to undo'));
   if (plan.not_atomic)
     parts.push(warning('This plan is too large for one transaction, so clients may see it partly applied.'));
   parts.push(...(plan.warnings ?? []).map(warning));
+  for (const [group, heading] of Object.entries(groups)) parts.push(...describeGroup(plan[group], heading));
+  if (!changesKeys(plan)) parts.push(el('h3', {}, 'Nothing to undo'));
   return parts;
 }
 
