@@ -139,6 +139,7 @@ func TestConsoleCluster(t *testing.T) {
 	// The latency of writes is computed from the member's metrics. The page shows it while there are writes.
 	b.waitFor(`fetch('/v1/kv/a', {method: 'PUT', body: '1'}) &&
 		(window.latency = document.querySelector('#strips').innerText.match(/([\d.]+) ms/)?.[1])`)
+	b.waitForText(".plot small", " ms")
 	if b.eval("window.latency < 10000") != "true" {
 		t.Errorf("the latency of writes is %s ms", b.eval("window.latency"))
 	}

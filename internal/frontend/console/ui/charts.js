@@ -70,7 +70,7 @@ export function drawStrips() {
     strip(
       '99% of writes within',
       last.p99 ? `${last.p99.toFixed(1)} ms` : '–',
-      plot('p99', x),
+      plot('p99', x, ' ms'),
       ` at member ${home.id}`,
     ),
     el('p', {className: 'axis'}, el('span', {}, `${duration(span / 1000)} ago`), el('span', {}, 'now')),
@@ -94,7 +94,7 @@ function tape(x) {
   return el('div', {className: 'tape'}, ...parts);
 }
 
-function plot(name, x) {
+function plot(name, x, unit = '') {
   const svg = document.createElementNS('http://www.w3.org/2000/svg', 'svg'),
     path = document.createElementNS(svg.namespaceURI, 'path');
   const most = Math.max(1, ...samples.map(point => point[name] || 0));
@@ -107,10 +107,6 @@ function plot(name, x) {
   svg.setAttribute('preserveAspectRatio', 'none');
   path.setAttribute('d', samples.map(step).join(''));
   svg.append(path);
-  return el(
-    'div',
-    {className: 'plot'},
-    svg,
-    el('small', {}, samples.some(point => point[name]) ? `max. ${most < 10 ? most.toFixed(1) : number(most)}` : ''),
-  );
+  const label = `max. ${most < 10 ? most.toFixed(1) : number(most)}${unit}`;
+  return el('div', {className: 'plot'}, svg, el('small', {}, samples.some(point => point[name]) ? label : ''));
 }
