@@ -29,20 +29,12 @@ type demo struct {
 	temp     string   // contains its data
 }
 
-// startDemo starts pontoon demo, and waits until it shows what to try.
+// startDemo starts pontoon demo, and parses what it suggests to try.
 func startDemo(t *testing.T, args ...string) *demo {
 	t.Helper()
 	d := &demo{temp: t.TempDir()}
 	began := time.Now()
-	// A variable for a server must not affect the members.
-	env := []string{"TMPDIR=" + d.temp, "PONTOON_PORT=1"}
-	d.Process = harness.Launch(t, t.TempDir(), env, append([]string{"demo"}, args...)...)
-	poll.Until(t, "the demo to start", func() bool {
-		if !d.Running() {
-			t.Fatalf("exit code %d\n%s%s", d.Wait(), d.Stdout(), d.Stderr())
-		}
-		return strings.Contains(d.Stdout(), "Press Ctrl-C")
-	})
+	d.Process = harness.StartDemo(t, d.temp, args...)
 	t.Logf("accepted a write after %v", time.Since(began))
 	m := regexp.MustCompile(`(http://[\d.:]+)/#cluster/(\w+)`).FindStringSubmatch(d.Stdout())
 	d.commands = regexp.MustCompile(`(?m)^  (?:curl|kill) .+$`).FindAllString(d.Stdout(), -1)

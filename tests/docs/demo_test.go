@@ -30,9 +30,8 @@ func TestTutorial(t *testing.T) {
 // startDemo starts the demo. The result replaces the addresses in the documents with those that this demo uses.
 func startDemo(t *testing.T) *strings.Replacer {
 	t.Helper()
-	demo := harness.Launch(t, t.TempDir(), []string{"TMPDIR=" + t.TempDir()}, "demo", "--no-browser")
+	demo := harness.StartDemo(t, t.TempDir(), "--no-browser")
 	t.Cleanup(demo.Stop)
-	poll.Until(t, "the demo to start", func() bool { return strings.Contains(demo.Stdout(), "Press Ctrl-C") })
 	first, err := strconv.Atoi(harness.Submatches(`--endpoints 127.0.0.1:(\d+)`, demo.Stdout())[0])
 	harness.Must(t, err)
 
