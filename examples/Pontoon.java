@@ -223,11 +223,19 @@ public class Pontoon {
    * change. After a long interruption, the watch starts over with all keys.
    */
   public void watch(String prefix, Consumer<String> use) throws IOException, InterruptedException {
+    int attempts = 0; // since a member last responded
     for (String last = null; ; Thread.sleep(100)) { // last is the revision after which to resume
+      if (attempts == members.size()) {
+        System.err.println("could not reach any member; retrying");
+      }
+      attempts++;
       var connection = openWatch(prefix, last);
       int status = 0;
       try {
         status = connection.getResponseCode();
+        if (!RETRY_STATUSES.contains(status)) {
+          attempts = 0;
+        }
         var lines = new BufferedReader(new InputStreamReader(connection.getInputStream(), UTF_8));
         for (var line = lines.readLine(); line != null; line = lines.readLine()) {
           var revision = REVISION.matcher(line);

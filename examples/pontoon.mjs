@@ -110,10 +110,14 @@ async function* linesOf(response) {
 // interruption, it starts over with all keys.
 export async function* watch(prefix) {
   const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`
+  let attempts = 0 // since a member last responded
   for (let last; ; await sleep(100)) { // last is the revision after which to resume
+    if (attempts === members.length) console.error("could not reach any member; retrying")
+    attempts++
     const member = members[0]
     try {
       const response = await send("GET", path, { headers: last && { "Last-Event-ID": last }, timeout: 6000 })
+      attempts = 0
       if (response.statusCode !== 200) {
         const reason = await read(response)
         if (!last) throw new Rejected(reason)

@@ -119,9 +119,14 @@ def watch(prefix):
     """
     path = f"/v1/watch?prefix={quote(prefix)}&initial=true&progress=2s"
     resume = {}
+    attempts = 0  # since a member last responded
     while True:
+        if attempts == len(MEMBERS):
+            print("could not reach any member; retrying", file=sys.stderr)
+        attempts += 1
         member = MEMBERS[0]
         with contextlib.suppress(*NO_RESPONSE), send("GET", path, timeout=6, **resume) as stream:
+            attempts = 0
             if stream.status != 200:
                 if not resume:
                     raise RuntimeError(stream.read().decode())

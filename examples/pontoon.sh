@@ -100,8 +100,11 @@ update() {
 watch() {
   local path line status i
   local last= # the revision after which to resume; curl omits an empty header
+  local attempts=0 # since a member last responded
   path="/v1/watch?prefix=$(encode "$1")&initial=true&progress=2s"
   for ((i = 0; ; i++)); do
+    ((attempts == ${#MEMBERS[@]})) && echo "could not reach any member; retrying" >&2
+    ((attempts++))
     status=
     while read -r -t 6 line; do
       case $line in
@@ -114,9 +117,12 @@ watch() {
         *'"events":'* | *'"initial":true'*) printf '%s\n' "$line" ;;
       esac
     done < <(curl -siN --connect-timeout 6 --speed-time 6 -H "Last-Event-ID:$last" "${MEMBERS[i % ${#MEMBERS[@]}]}$path")
-    if [[ $status && $status != 200 ]] && ! retryable "$status"; then
-      [[ $last ]] || fail "the cluster rejected the watch: HTTP $status"
-      last= # it is too late to resume
+    if [[ $status ]] && ! retryable "$status"; then
+      attempts=0
+      if [[ $status != 200 ]]; then
+        [[ $last ]] || fail "the cluster rejected the watch: HTTP $status"
+        last= # it is too late to resume
+      fi
     fi
     sleep 0.1
   done

@@ -219,9 +219,9 @@ type change struct {
 	Compacted bool              `json:"compacted,omitempty"`
 }
 
-// stream sends a watch request, and calls receive with each message until the connection fails. It returns an
-// error only if the cluster rejects the request.
-func (c *client) stream(ctx context.Context, path string, header []string, receive func(*change)) error {
+// stream sends a watch request, and calls receive with each message until the connection fails. It reports whether
+// the member responded, and returns an error only if the cluster rejects the request.
+func (c *client) stream(ctx context.Context, path string, header []string, receive func(*change)) (bool, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	silence := time.AfterFunc(maxSilence, cancel)
@@ -230,17 +230,17 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 	defer c.current.CompareAndSwap(used, used+1) // the member ended the watch or is not responding
 	response, err := c.send(ctx, http.MethodGet, path, "", header...)
 	if err != nil {
-		return nil
+		return false, nil
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(response.Body)
-		return fmt.Errorf("%s: %s", response.Status, text)
+		return true, fmt.Errorf("%s: %s", response.Status, text)
 	}
 	for messages := json.NewDecoder(response.Body); ; {
 		var m change
 		if messages.Decode(&m) != nil {
-			return nil
+			return true, nil
 		}
 		silence.Reset(maxSilence)
 		receive(&m)
@@ -251,12 +251,18 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 // until ctx is canceled. After a long interruption, it starts over with all keys.
 func (c *client) watch(ctx context.Context, prefix string, use func(*change)) error {
 	path := "/v1/watch?initial=true&progress=2s&prefix=" + url.QueryEscape(prefix)
+	attempts := 0 // since a member last responded
+
 	for last := int64(0); ; time.Sleep(retryDelay) { // last is the revision after which to resume, or 0 to start over
+		if attempts == len(c.members) {
+			log.Print("could not reach any member; retrying")
+		}
+		attempts++
 		var header []string
 		if last > 0 {
 			header = []string{"Last-Event-ID", strconv.FormatInt(last, 10)}
 		}
-		err := c.stream(ctx, path, header, func(m *change) {
+		responded, err := c.stream(ctx, path, header, func(m *change) {
 			if m.Compacted {
 				last = 0
 			} else if !m.More { // a long initial list is split
@@ -266,6 +272,9 @@ func (c *client) watch(ctx context.Context, prefix string, use func(*change)) er
 				use(m)
 			}
 		})
+		if responded {
+			attempts = 0
+		}
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()

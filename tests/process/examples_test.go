@@ -247,6 +247,44 @@ func TestExamplesWatchFailsOver(t *testing.T) {
 	}
 }
 
+// A watch warns once per outage, when all members have failed, and keeps retrying.
+func TestExamplesWatchWarns(t *testing.T) {
+	t.Parallel()
+	const warning = "could not reach any member; retrying\n"
+	// The first endpoint is always down. These are the responses of the second one; zero closes the connection.
+	statuses := []int{
+		0, 0, 0, 200, // the first outage
+		200, 410, 200, // not an outage, because one member responds
+		503, 200, // the second outage
+	}
+	for _, program := range examples.Programs() {
+		t.Run(program.Language, func(t *testing.T) {
+			t.Parallel()
+			var requests atomic.Int32
+			member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				i := int(requests.Add(1)) - 1
+				if i >= len(statuses) {
+					fmt.Fprintln(w, `{"revision":6,"events":[{"type":"delete","entry":{"key":"end"}}]}`)
+					return
+				}
+				if statuses[i] == 0 {
+					panic(http.ErrAbortHandler)
+				}
+				w.WriteHeader(statuses[i])
+				fmt.Fprintln(w, `{"revision":5,"initial":true}`)
+			}))
+			t.Cleanup(member.Close)
+			env := []string{"PONTOON_ENDPOINTS=127.0.0.1:1," + member.URL}
+			watch := runExample(t, exampleCommand(t, program.Language), env, "watch", "")
+			poll.Until(t, "the last change", func() bool { return strings.Contains(watch.Stdout(), `"end"`) })
+			watch.Kill()
+			if got, want := watch.Stderr(), warning+warning; got != want {
+				t.Errorf("the standard error is %q, want %q", got, want)
+			}
+		})
+	}
+}
+
 // If a lock is lost, its command is killed.
 func TestExamplesLostLock(t *testing.T) {
 	t.Parallel()
