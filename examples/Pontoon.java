@@ -366,6 +366,14 @@ public class Pontoon {
     }
   }
 
+  /** Writes to standard output, and exits if that fails, usually because the reader of a pipe has exited. */
+  static void print(byte[] output) {
+    System.out.write(output, 0, output.length);
+    if (System.out.checkError()) { // also flushes
+      System.exit(141); // 128 + SIGPIPE, as in a shell
+    }
+  }
+
   static void usage() {
     System.err.println("usage: Pontoon.java get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | "
         + "watch PREFIX | lock NAME COMMAND...");
@@ -378,8 +386,7 @@ public class Pontoon {
       if (value == null) {
         throw new IOException("key not found");
       }
-      System.out.write(value);
-      System.out.flush();
+      print(value);
     } else if (command.equals("put") && args.size() == 1) {
       put(key, args.get(0).getBytes(UTF_8));
     } else if (command.equals("del") && args.isEmpty()) {
@@ -387,7 +394,7 @@ public class Pontoon {
     } else if (command.equals("update") && !args.isEmpty()) {
       update(key, value -> pipe(value, args));
     } else if (command.equals("watch") && args.isEmpty()) {
-      watch(key, System.out::println);
+      watch(key, line -> print((line + "\n").getBytes(UTF_8)));
     } else if (command.equals("lock") && !args.isEmpty()) {
       System.exit(runLocked(key, args));
     } else {

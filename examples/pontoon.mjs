@@ -14,7 +14,7 @@ import { randomUUID } from "node:crypto"
 import { readFileSync } from "node:fs"
 import http from "node:http"
 import https from "node:https"
-import { hostname } from "node:os"
+import { constants, hostname } from "node:os"
 import { setTimeout as sleep } from "node:timers/promises"
 
 const { PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN } = process.env
@@ -216,6 +216,11 @@ async function main(command, ...args) {
     process.exitCode = 2
   }
 }
+
+process.stdout.on("error", error => {
+  if (error.code !== "EPIPE") throw error
+  process.exit(128 + constants.signals.SIGPIPE) // the reader of the output has exited
+})
 
 main(...process.argv.slice(2)).catch(error => {
   console.error(error.message)

@@ -226,6 +226,7 @@ def main(command, key, *args):
         if value is None:
             sys.exit("key not found")
         sys.stdout.buffer.write(value)
+        sys.stdout.buffer.flush()
     elif command == "put" and len(args) == 1:
         put(key, os.fsencode(args[0]))
     elif command == "del" and not args:
@@ -247,6 +248,8 @@ if __name__ == "__main__":
         usage()
     try:
         main(*sys.argv[1:])
+    except BrokenPipeError:  # the reader of the output has exited
+        os._exit(128 + signal.SIGPIPE)  # sys.exit would try to flush the output again
     except (OSError, RuntimeError, subprocess.CalledProcessError) as error:
         sys.exit(str(error))
     except KeyboardInterrupt:

@@ -114,7 +114,7 @@ watch() {
         *) [[ $line =~ ^\{\"revision\":([0-9]+) ]] && last=${BASH_REMATCH[1]} ;;
       esac
       case $line in
-        *'"events":'* | *'"initial":true'*) printf '%s\n' "$line" ;;
+        *'"events":'* | *'"initial":true'*) printf '%s\n' "$line" || exit 141 ;; # even if SIGPIPE is ignored
       esac
     done < <(curl -siN --connect-timeout 6 --speed-time 6 -H "Last-Event-ID:$last" "${MEMBERS[i % ${#MEMBERS[@]}]}$path")
     if [[ $status ]] && ! retryable "$status"; then

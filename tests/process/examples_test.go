@@ -285,6 +285,30 @@ func TestExamplesWatchWarns(t *testing.T) {
 	}
 }
 
+// If the reader of its output has exited, a program exits with the code that a shell reports for SIGPIPE.
+func TestExamplesClosedPipe(t *testing.T) {
+	t.Parallel()
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintln(w, `{"revision":5,"initial":true}`)
+	}))
+	t.Cleanup(member.Close)
+	env := []string{"PONTOON_ENDPOINTS=" + member.URL}
+	// The program starts when the pipe is already closed, because yes runs until then.
+	const pipeline = `{ yes 2>/dev/null; "$@"; } | true; exit "${PIPESTATUS[0]}"`
+	for _, program := range examples.Programs() {
+		t.Run(program.Language, func(t *testing.T) {
+			t.Parallel()
+			example := exampleCommand(t, program.Language)
+			for _, command := range []string{"watch", "get"} {
+				p := runExample(t, slices.Concat([]string{"bash", "-c", pipeline, "bash"}, example), env, command, "a")
+				if code := p.Wait(); code != 128+int(syscall.SIGPIPE) || p.Stderr() != "" {
+					t.Errorf("%s: exit code %d and message %q, want 141 and no message", command, code, p.Stderr())
+				}
+			}
+		})
+	}
+}
+
 // If a lock is lost, its command is killed.
 func TestExamplesLostLock(t *testing.T) {
 	t.Parallel()
