@@ -190,7 +190,7 @@ function runLocked(name, [program, ...args]) {
     for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => child.kill("SIGKILL"))
     const child = spawn(program, args, options)
     child.on("error", error => reject(lost.reason ?? error))
-    child.on("exit", code => resolve(code ?? 1))
+    child.on("exit", (code, signal) => resolve(code ?? 128 + constants.signals[signal])) // as in a shell
   }))
 }
 

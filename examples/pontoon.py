@@ -211,7 +211,8 @@ def run_locked(name, command):
                 time.sleep(0.05)
         finally:
             process.kill()  # has no effect if the process has exited
-        return process.wait()
+        code = process.wait()  # -N if signal N killed the command
+        return code if code >= 0 else 128 - code  # as in a shell
 
 
 def usage():

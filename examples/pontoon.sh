@@ -149,7 +149,7 @@ keep_alive() {
 }
 
 lock() {
-  local key start status command
+  local key start status command keeper
   key=$(encode "$1")
   shift
   while
@@ -172,9 +172,11 @@ lock() {
     keep_alive "$LEASE" "$start" $command
     kill -9 $command 2>/dev/null && echo "lost the lock" >&2
   ) >/dev/null &
+  keeper=$!
   while kill -0 $command 2>/dev/null; do wait $command; done # a trap interrupts "wait"
   wait $command
   status=$?
+  ((status == 137)) && wait $keeper && status=1 # the keeper succeeds only if it killed the command
   (call -X DELETE "/v1/leases/$LEASE") # if this fails, the lease expires after its TTL
   return $status
 }

@@ -426,6 +426,9 @@ func main() {
 	err := run(context.Background(), os.Args[1], os.Args[2], os.Args[3:])
 	var failed *exec.ExitError
 	if errors.As(err, &failed) {
+		if status, ok := failed.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+			os.Exit(128 + int(status.Signal())) // as in a shell
+		}
 		os.Exit(failed.ExitCode())
 	}
 	if err != nil {

@@ -327,10 +327,28 @@ func TestExamplesLostLock(t *testing.T) {
 			defer member.Close()
 			env := []string{"PONTOON_ENDPOINTS=" + member.URL}
 			lock := runExample(t, exampleCommand(t, p.Language), env, "lock", "a", "sleep", "1000")
-			if lock.Wait() == 0 {
-				t.Error("exit code 0")
-			}
+			lock.WantExit(1)
 			poll.Until(t, "the error message", func() bool { return strings.Contains(lock.Stderr(), "lost the lock") })
+		})
+	}
+}
+
+// If a signal kills the command, lock exits with 128 plus the signal number, as a shell and pontoon lock do.
+func TestExamplesCommandKilled(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 1)
+	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL}
+	check := func(t *testing.T, command []string, lock ...string) {
+		t.Helper()
+		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+			args := slices.Concat(lock, []string{"sh", "-c", fmt.Sprintf("kill -%d $$", signal)})
+			runExample(t, command, env, args...).WantExit(128 + int(signal))
+		}
+	}
+	check(t, []string{s.Binary}, "lock", "job", "--")
+	for _, program := range examples.Programs() {
+		t.Run(program.Language, func(t *testing.T) {
+			check(t, exampleCommand(t, program.Language), "lock", program.Language)
 		})
 	}
 }
