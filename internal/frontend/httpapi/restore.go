@@ -117,6 +117,12 @@ func (im *importer) bumpFloor() error {
 		im.done.Revision = max(im.done.Revision, res.Revision)
 	}
 	im.floor = floor
+
+	// A store that is already above the floor skips no revisions, and so it has not discarded its history.
+	if im.done.Revision > floor {
+		_, err := im.propose(kv.Command{Op: kv.OpEraseHistory, Revision: im.done.Revision})
+		return err
+	}
 	return nil
 }
 

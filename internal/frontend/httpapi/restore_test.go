@@ -99,6 +99,17 @@ func TestRestoreAgain(t *testing.T) {
 	})
 }
 
+// Earlier restores and recoveries can leave a store with revisions that are higher than the floor of a restore.
+func TestRestoreAboveFloorDiscardsHistory(t *testing.T) {
+	h, ref := newReferenceAPI(t, testLimits())
+	high := time.Now().Add(time.Hour).UnixMicro()
+	ref.do(kv.Command{Op: kv.OpBumpRevision, Revision: high}, kv.Command{Op: kv.OpPut, Key: "x"})
+	runSteps(t, serveTest(t, h), ref, []httpStep{
+		{call: "POST /v1/kv?restore=true", body: backup(t), status: 200, text: `~{"put":4,`},
+		{call: fmt.Sprint("GET /v1/kv/x?revision=", high+1), status: 410, code: api.CodeRevisionCompacted},
+	})
+}
+
 // A truncated or incomplete backup is always detected.
 func TestPartialRestore(t *testing.T) {
 	effort.SkipIfShort(t)
