@@ -40,7 +40,7 @@ func TestConfirmations(t *testing.T) {
 	do("backup "+file, "258 keys at revision 262")
 	do("del lock", "<nil>")
 	do("del --prefix many/", "<nil>")
-	do("undo --match * --to 1h", "reaches back to revision 1, .*pontoon restore")
+	do("undo --match * --to 1h", "reaches back to the empty store at revision 1, .*pontoon restore")
 	do("restore "+file+" --prefix many/ --prefix lock --yes", "create +256 keys.*skip +1 key .*: lock.*256 keys are back")
 	do("restore "+file+" --prefix many/ --yes", "nothing to restore")
 	do("undo many/ --revision 262", "nothing to undo")

@@ -207,16 +207,20 @@ func (s survey) describeUndo(now time.Time) string {
 	text := "no change has a recorded time yet" // changes that were made in etcd have none
 	since := s.historyStart()
 	if !since.IsZero() {
-		text = fmt.Sprintf("every change since %s (%s)", formatTime(since, now), roughly(now.Sub(since)))
+		text = fmt.Sprintf("every change since %s (%s)", formatTime(usableForUndo(since), now), roughly(now.Sub(since)))
 	}
 
 	oldest := s.oldestBackupForUndo()
 	reachesFurther := since.IsZero() || oldest.Before(since)
 	if !oldest.IsZero() && reachesFurther {
-		text += "; from backups, back to " + formatTime(oldest, now)
+		text += "; from backups, back to " + formatTime(usableForUndo(oldest), now)
 	}
 	return text
 }
+
+// usableForUndo returns the earliest value of undo --to that is certainly after an event. Times are recorded only to the
+// second.
+func usableForUndo(recorded time.Time) time.Time { return recorded.Add(time.Second) }
 
 // describeBackups says when the latest backup of any member was written.
 func (s survey) describeBackups(now time.Time) string {

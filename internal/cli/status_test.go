@@ -212,24 +212,24 @@ func TestStatusUndoAndBackups(t *testing.T) {
 		"new": {backups: [4]*api.BackupStatus{{}}, want: "Undo:    no change has a recorded time yet\nBackups: none yet\n"},
 		"off": {
 			since:  now.Add(time.Second),
-			want:   "Undo:    every change since today 09:12:01 (0 s)\nBackups: off\n",
+			want:   "Undo:    every change since today 09:12:02 (0 s)\nBackups: off\n",
 			advice: "backups are off",
 		},
 		"of several members": {
 			since:   now.Add(-2 * day),
 			backups: [4]*api.BackupStatus{backups(true, 10*day, time.Hour, 5), nil, backups(false, day, 41*time.Minute, 1210), {}},
-			want: "Undo:    every change since 2026-12-28 09:12:00 (48 h); from backups, back to 2026-12-20 09:12:00\n" +
+			want: "Undo:    every change since 2026-12-28 09:12:01 (48 h); from backups, back to 2026-12-20 09:12:01\n" +
 				"Backups: the latest was written 41 min ago, with 1,210 keys\n",
 		},
 		"newer than the history": {
 			since:   now.Add(-day),
 			backups: [4]*api.BackupStatus{backups(false, time.Hour, time.Hour, 5)},
-			want:    "Undo:    every change since yesterday 09:12:00 (24 h)\n",
+			want:    "Undo:    every change since yesterday 09:12:01 (24 h)\n",
 		},
 		"encrypted": {
 			since:   now.Add(-day),
 			backups: [4]*api.BackupStatus{{Oldest: now.Add(-10 * day), Encrypted: true}},
-			want:    "Undo:    every change since yesterday 09:12:00 (24 h)\n",
+			want:    "Undo:    every change since yesterday 09:12:01 (24 h)\n",
 		},
 		"local, with a wrong clock": {
 			backups: [4]*api.BackupStatus{backups(true, day, -5*day, 1)},

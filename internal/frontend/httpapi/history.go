@@ -57,7 +57,10 @@ func (c *Call) checkTime() error {
 
 // beyondHistory returns the error for a time or revision that is older than the history.
 func beyondHistory(h kv.History) *httpError {
-	detail := fmt.Sprintf("the history only reaches back to revision %d", max(h.Compacted(), 1))
+	detail := fmt.Sprintf("the history only reaches back to revision %d", h.Compacted())
+	if h.Compacted() == 0 {
+		detail = "the history reaches back to the empty store at revision 1"
+	}
 	if t := h.FirstTime(); !t.IsZero() {
 		detail += ", and its timestamps to " + t.Add(time.Second).Format(time.RFC3339)
 	}

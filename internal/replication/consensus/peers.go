@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	progress "go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
+
+	"pontoon/internal/base/membership"
 )
 
 // noLeaderLogTicks is the interval at which the log repeats that there is no leader.
@@ -159,7 +161,8 @@ func (t *tracker) logNoLeader() {
 	var missing []string
 	for _, m := range t.status.Members.Members {
 		if m.ID != t.Config.ID && !t.Peers.Connected(m.ID) {
-			missing = append(missing, fmt.Sprintf("%d at %s", m.ID, m.PeerURLs[0]))
+			address := membership.Address(m.PeerURLs[0]) // the scheme in the table may differ from the one in use
+			missing = append(missing, fmt.Sprintf("%d at %s", m.ID, address))
 		}
 	}
 	t.Logger.Warn("no leader: writes and linearizable reads are rejected until a majority of the voters is connected",
