@@ -45,5 +45,21 @@ func TestConsoleBackups(t *testing.T) {
 	b.waitForText("#health", "Healthy")
 	b.waitForText("#latest-backup", "the latest was written 41 min ago, with 1,210 keys")
 	oldest := b.eval(`new Date(Date.now() - 7 * 86400e3).toLocaleDateString('sv')`) // as in ISO 8601
-	b.waitForText("#undo-reach", "(30 h); from backups, back to "+oldest)
+	b.waitForText("#undo-reach", "(30\u00a0h); from backups, back to "+oldest)
+}
+
+// The page does not poll the other members while it shows the keys, so it cannot know when one of them has failed.
+func TestConsoleFailureWhileNotPolling(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	leader := s.Leader()
+	follower := s.Others(leader)[0]
+	b := newTab(t, 1280, 800)
+	b.open(s.Procs[leader].URL)
+	b.waitForText("#source", "Live from")
+
+	s.Kill(follower)
+	b.eval("window.realNow = Date.now, Date.now = () => realNow() + 60e3, true")
+	b.click("nav a", "Cluster")
+	b.waitFor("document.querySelector('#members .silent th span span')?.innerText === 'no response'")
 }

@@ -40,5 +40,7 @@ export function effectOf({key, prefix, written, deleted}) {
 // periodOf returns when an action took place. It includes the end if the action wrote a single key repeatedly.
 export function periodOf({key, first_revision, last_revision, time, last_time}) {
   const isRepeated = key && first_revision < last_revision;
-  return isRepeated ? `repeatedly, from ${formatTime(time)} until ${formatTime(last_time)}` : formatTime(time);
+  if (!isRepeated) return formatTime(time);
+  if (time === last_time) return `repeatedly, ${formatTime(time)}`;
+  return `repeatedly, from ${formatTime(time)} until ${formatTime(last_time)}`;
 }

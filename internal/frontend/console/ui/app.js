@@ -76,7 +76,7 @@ const silence = () =>
 function consoles() {
   // links to the consoles of the other members, those that are up first
   return otherMembers().flatMap(([id, url], i) => [
-    i ? ', ' : 'Switch to ',
+    i ? ' or ' : 'Try ',
     el('a', {href: `${url}/${location.hash}`}, `member ${id}`),
   ]);
 }

@@ -103,11 +103,12 @@ function drawMember({id, role}, leader, length, log) {
 
 function logCells(length, {end, each, committed}) {
   const starts = Array.from({length: cells}, (_, i) => end - (cells - i) * each);
-  return el(
-    'div',
-    {},
-    ...starts.map(at => el('i', {className: at >= 0 && at < length ? (at < committed ? 'sure' : 'open') : ''})),
-  );
+  const classOf = start => {
+    if (start + each <= 0) return 'unused'; // before the first entry of a short log
+    if (start >= length) return '';
+    return start < committed ? 'sure' : 'open';
+  };
+  return el('div', {}, ...starts.map(start => el('i', {className: classOf(start)})));
 }
 
 // ---- The logo has a bar for each member: taller for the leader, hollow if the member does not respond.

@@ -54,7 +54,10 @@ function describeUndo(statuses, backups) {
   const [current] = statuses.filter(status => !status.diverged).sort((a, b) => b.applied_index - a.applied_index);
   const since = current?.history?.since;
   let text = 'no change has a recorded time yet';
-  if (since) text = `every change since ${formatTime(since)} (${duration(secondsSince(since))})`;
+  if (since) {
+    const age = duration(secondsSince(since)).replace(' ', '\u00a0'); // keeps the number and its unit on one line
+    text = `every change since ${formatTime(since)} (${age})`;
+  }
 
   const starts = backups
     .filter(({oldest, encrypted}) => oldest && !encrypted)

@@ -6,6 +6,7 @@ export const views = new Map(); // member ID → {status, at, again}: its last s
 export const clients = new Map(); // member ID → its client URL, if known
 export const addresses = new Map(); // member ID → host and port of its peer URL, which identify it if its ID changes
 let settled = 0; // the last term in which this page has seen a leader
+const maxPollGap = 5000; // in milliseconds
 
 export async function observe(closely) {
   // closely: query all members
@@ -20,8 +21,11 @@ export async function observe(closely) {
 async function askPeer(id, delay) {
   const old = views.get(id);
   if (old?.again > Date.now()) return;
+  // After a gap in the polling, the old status says nothing about when the member failed, or about its log at that time.
+  const isContinuous = Date.now() - (old?.again ?? old?.at) < maxPollGap;
+  const kept = isContinuous ? old : {};
   const status = await get(`/v1/status?member=${id}`).catch(() => null);
-  views.set(id, status ? {status, at: Date.now()} : {...old, again: Date.now() + delay});
+  views.set(id, status ? {status, at: Date.now()} : {...kept, again: Date.now() + delay});
 }
 
 // switchMember sends the requests of this page to another member from now on. probe is the path to test each member
