@@ -61,3 +61,16 @@ func TestMemberStatus(t *testing.T) {
 	s.Procs[1].Want(http.StatusGatewayTimeout, http.MethodGet, "/v1/status?member=3", "")
 	s.Procs[1].Want(http.StatusNotFound, http.MethodGet, "/v1/status?member=9", "")
 }
+
+// The Procfile's first member has the default data directory, so a command without flags finds its data. The advice
+// must not be to move the member.
+func TestStartWithoutClusterFlag(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 3)
+	s.KillAll()
+	cmd := s.Command(1)
+	i := slices.Index(cmd.Args, "--cluster")
+	cmd.Args = slices.Delete(cmd.Args, i, i+2)
+	cmd.Args = append(cmd.Args, "--listen-peer", harness.Address(s.Peer(1)))
+	s.Run(1, cmd).WantFailure(1, "start this member with its original flags")
+}

@@ -86,6 +86,11 @@ func (s *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 		return nil
 	}
 
+	if moved && !cfg.HasPeerURL && !cfg.AsEtcd {
+		return fmt.Errorf("%w: %s belongs to the cluster of %s, but --cluster is not set; "+
+			"start this member with its original flags, or choose another --data-dir to run a separate cluster",
+			storage.ErrRefused, cfg.DataDir, describeMembers(s.Cfg, table))
+	}
 	if moved {
 		self, _ := table.Get(cfg.ID)
 		return fmt.Errorf("%w: according to the data in %s, member %d is at %s in the cluster but at %s in --cluster; "+
