@@ -67,6 +67,34 @@ func TestChartRejectsMistakes(t *testing.T) {
 	}
 }
 
+// A value that the chart ignored could leave backups unencrypted, open a port, or turn a dry run into a recovery.
+func TestChartUsesValues(t *testing.T) {
+	t.Parallel()
+	for arguments, texts := range map[string][]string{
+		"--values testdata/chart/all.yaml": {
+			`pontoon:1"`,
+			"replicas: 5",
+			`secretName: "my-secret"`,
+			"--backup-dir=s3://my-backups/pontoon",
+			"--backup-recipient=age1abc",
+			`storageClassName: "fast"`,
+			`"disk":"ssd"`,
+			"PONTOON_LOG_LEVEL",
+			`"app":"web"`,
+			`metadata.name":"monitoring"`,
+		},
+		"--values testdata/chart/recover.yaml":                          {"--dry-run=true"},
+		"--values testdata/chart/platform.yaml --set tls.enabled=false": {`"claimName":"backups"`},
+	} {
+		rendered := harness.RunTool(t, "helm", append([]string{"template", chart}, strings.Fields(arguments)...)...)
+		for _, text := range texts {
+			if !strings.Contains(rendered, text) {
+				t.Errorf("with %s, the objects do not contain %s", arguments, text)
+			}
+		}
+	}
+}
+
 // The values for a platform's rules reach the right objects, and leave the chart's selectors and rules intact.
 func TestChartPlatformValues(t *testing.T) {
 	t.Parallel()
