@@ -42,6 +42,9 @@ func TestBuildOnRaft(t *testing.T) {
 	limited := s.Procs[1].As(s.Procs[1].CreateToken("limited", `{"prefix":"a/","access":"write"}`))
 	s.Procs[1].Want(http.StatusOK, http.MethodPost, "/v1/tokens/limited", `{"max_keys":1}`)
 	limited.Want(http.StatusOK, http.MethodPost, "/v1/toggle/a/1", "")
+	if got := limited.Want(http.StatusOK, http.MethodGet, "/v1/changes", "").Body; !strings.Contains(got, `"by":"limited"`) {
+		t.Errorf("the history does not name the author of the toggle: %s", got)
+	}
 	if got := limited.Want(http.StatusInsufficientStorage, http.MethodPost, "/v1/toggle/a/2", "").Body; !strings.Contains(got, "quota") {
 		t.Errorf("a toggle beyond the quota returned %q", got)
 	}
