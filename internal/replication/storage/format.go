@@ -10,7 +10,7 @@ import (
 )
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
-// including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
+// including the commands in the log and the content of snapshots. It must not change; see docs/decisions/levels.md.
 const format = 9
 
 const formatFile = "format"
