@@ -24,6 +24,7 @@ type BackupStatus struct {
 	Latest Backup    `json:"latest,omitzero"` // the newest complete backup; zero if there is none yet
 	Oldest time.Time `json:"oldest,omitzero"` // the time of the oldest backup
 
-	// Encrypted is true if the member encrypts its backups. It has no private key, so undo cannot use them.
+	// Encrypted is true if the member encrypts its backups. The member has no private key, so undo cannot use
+	// the backups.
 	Encrypted bool `json:"encrypted,omitempty"`
 }

@@ -223,7 +223,7 @@ public class Pontoon {
    * change. After a long interruption, the watch starts over with all keys.
    */
   public void watch(String prefix, Consumer<String> use) throws IOException, InterruptedException {
-    int attempts = 0; // since a member last responded
+    int attempts = 0; // attempts since a member last responded
     for (String last = null; ; Thread.sleep(100)) { // last is the revision after which to resume
       if (attempts == members.size()) {
         System.err.println("could not reach any member; retrying");

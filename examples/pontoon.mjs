@@ -110,7 +110,7 @@ async function* linesOf(response) {
 // interruption, it starts over with all keys.
 export async function* watch(prefix) {
   const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`
-  let attempts = 0 // since a member last responded
+  let attempts = 0 // attempts since a member last responded
   for (let last; ; await sleep(100)) { // last is the revision after which to resume
     if (attempts === members.length) console.error("could not reach any member; retrying")
     attempts++

@@ -119,7 +119,7 @@ def watch(prefix):
     """
     path = f"/v1/watch?prefix={quote(prefix)}&initial=true&progress=2s"
     resume = {}
-    attempts = 0  # since a member last responded
+    attempts = 0  # attempts since a member last responded
     while True:
         if attempts == len(MEMBERS):
             print("could not reach any member; retrying", file=sys.stderr)

@@ -100,7 +100,7 @@ update() {
 watch() {
   local path line status i
   local last= # the revision after which to resume; curl omits an empty header
-  local attempts=0 # since a member last responded
+  local attempts=0 # attempts since a member last responded
   path="/v1/watch?prefix=$(encode "$1")&initial=true&progress=2s"
   for ((i = 0; ; i++)); do
     ((attempts == ${#MEMBERS[@]})) && echo "could not reach any member; retrying" >&2
@@ -176,7 +176,7 @@ lock() {
   while kill -0 $command 2>/dev/null; do wait $command; done # a trap interrupts "wait"
   wait $command
   status=$?
-  ((status == 137)) && wait $keeper && status=1 # the keeper succeeds only if it killed the command
+  ((status == 137)) && wait $keeper && status=1 # the keep-alive job exits with 0 only if it killed the command
   (call -X DELETE "/v1/leases/$LEASE") # if this fails, the lease expires after its TTL
   return $status
 }

@@ -251,7 +251,7 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 // until ctx is canceled. After a long interruption, it starts over with all keys.
 func (c *client) watch(ctx context.Context, prefix string, use func(*change)) error {
 	path := "/v1/watch?initial=true&progress=2s&prefix=" + url.QueryEscape(prefix)
-	attempts := 0 // since a member last responded
+	attempts := 0 // attempts since a member last responded
 
 	for last := int64(0); ; time.Sleep(retryDelay) { // last is the revision after which to resume, or 0 to start over
 		if attempts == len(c.members) {

@@ -218,8 +218,8 @@ func (s survey) describeUndo(now time.Time) string {
 	return text
 }
 
-// usableForUndo returns the earliest value of undo --to that is certainly after an event. Times are recorded only to the
-// second.
+// usableForUndo returns the earliest value of undo --to that is guaranteed to be after an event. Times are recorded
+// only to the second.
 func usableForUndo(recorded time.Time) time.Time { return recorded.Add(time.Second) }
 
 // describeBackups says when the latest backup of any member was written.

@@ -29,7 +29,7 @@ type demo struct {
 	temp     string   // contains its data
 }
 
-// startDemo starts pontoon demo, and parses what it suggests to try.
+// startDemo starts pontoon demo, and parses its suggestions.
 func startDemo(t *testing.T, args ...string) *demo {
 	t.Helper()
 	d := &demo{temp: t.TempDir()}

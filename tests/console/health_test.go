@@ -48,7 +48,7 @@ func TestConsoleBackups(t *testing.T) {
 	b.waitForText("#undo-reach", "(30\u00a0h); from backups, back to "+oldest)
 }
 
-// The page does not poll the other members while it shows the keys, so it cannot know when one of them has failed.
+// The page does not poll the other members while it is showing the keys, so it cannot know when a member failed.
 func TestConsoleFailureWhileNotPolling(t *testing.T) {
 	t.Parallel()
 	s := consoleCluster(t, 3)

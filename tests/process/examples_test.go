@@ -279,7 +279,7 @@ func TestExamplesWatchWarns(t *testing.T) {
 			poll.Until(t, "the last change", func() bool { return strings.Contains(watch.Stdout(), `"end"`) })
 			watch.Kill()
 			if got, want := watch.Stderr(), warning+warning; got != want {
-				t.Errorf("the standard error is %q, want %q", got, want)
+				t.Errorf("stderr is %q, want %q", got, want)
 			}
 		})
 	}

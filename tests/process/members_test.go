@@ -62,8 +62,8 @@ func TestMemberStatus(t *testing.T) {
 	s.Procs[1].Want(http.StatusNotFound, http.MethodGet, "/v1/status?member=9", "")
 }
 
-// The Procfile's first member has the default data directory, so a command without flags finds its data. The advice
-// must not be to move the member.
+// The Procfile's first member uses the default data directory, so a command without flags finds its data. The error
+// must not suggest moving the member.
 func TestStartWithoutClusterFlag(t *testing.T) {
 	t.Parallel()
 	s := harness.StartCluster(t, 3)

@@ -78,7 +78,7 @@ func checkoutConfig(provider string, timeoutMS, retries int) string {
 	return fmt.Sprintf(format, provider, timeoutMS, retries)
 }
 
-// waitForCluster waits until the members serve clients, and reports whether the store has no keys.
+// waitForCluster waits until the members are serving clients, and reports whether the store has no keys.
 func waitForCluster(ctx context.Context, c *client.Client) (empty bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -104,6 +104,6 @@ func writeSamples(ctx context.Context, c *client.Client) error {
 func (s *supervisor) register(key, address string) {
 	err := s.client.Register(s.ctx, key, []byte(address), serviceTTL)
 	if s.ctx.Err() == nil {
-		s.do(func() { fmt.Fprintf(s.out, "\nThe demo no longer renews %s: %v\n", key, err) })
+		s.do(func() { fmt.Fprintf(s.out, "\nThe demo has stopped renewing %s: %v\n", key, err) })
 	}
 }

@@ -17,7 +17,7 @@ import (
 const (
 	interval     = 500 * time.Millisecond // between increments
 	slowStart    = 3 * time.Second        // after which the user is asked for patience
-	startTimeout = 2 * time.Minute        // until the members must serve clients
+	startTimeout = 2 * time.Minute        // for the members to start serving clients
 	restartDelay = 10 * time.Second       // for members that were killed, but not in the console
 	killTimeout  = 5 * time.Second        // until a killed process has ended
 )

@@ -118,7 +118,7 @@ func (im *importer) bumpFloor() error {
 	}
 	im.floor = floor
 
-	// A store that is already above the floor skips no revisions, and so it has not discarded its history.
+	// A store that is already above the floor skips no revisions, so its history must be discarded explicitly.
 	if im.done.Revision > floor {
 		_, err := im.propose(kv.Command{Op: kv.OpEraseHistory, Revision: im.done.Revision})
 		return err

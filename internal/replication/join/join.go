@@ -378,7 +378,7 @@ func CheckJoin(table *membership.Table, cfg config.Config, instanceID uint64, pe
 			cfg.ID, peer, url, owner, startAsOwner, command(&cfg, table, "remove %d", owner))
 	case !listed:
 		return fmt.Errorf("the cluster of %s does not contain member %d; to add it: %s; "+
-			"if you expected another cluster, fix --cluster, or check whether those members were started with old data directories",
+			"if you expected another cluster, fix --cluster or check whether the listed members were started with old data directories",
 			describeMembers(&cfg, table), cfg.ID, addCommand(&cfg, table, cfg.ID, cfg.PeerURL()))
 	case lostData && cfg.AsEtcd:
 		return fmt.Errorf("%w: member %s already exists in the cluster of %s, but its data directory %s is empty. "+

@@ -10,7 +10,7 @@ import (
 // StartDemo starts pontoon demo, and waits until it shows what to try. The demo creates its temporary files in temp.
 func StartDemo(t *testing.T, temp string, args ...string) *Process {
 	t.Helper()
-	// A variable for a server must not affect the members.
+	// An environment variable meant for a server must not affect the demo's members.
 	env := []string{"TMPDIR=" + temp, "PONTOON_PORT=1"}
 	p := Launch(t, t.TempDir(), env, append([]string{"demo"}, args...)...)
 	poll.Until(t, "the demo to start", func() bool {

@@ -37,7 +37,7 @@ export function effectOf({key, prefix, written, deleted}) {
   return prefix.endsWith('/') ? `${text} under ` : `${text} starting with `;
 }
 
-// periodOf returns when an action took place. It includes the end if the action wrote a single key repeatedly.
+// periodOf returns when an action took place. It includes the end time if the action wrote a single key repeatedly.
 export function periodOf({key, first_revision, last_revision, time, last_time}) {
   const isRepeated = key && first_revision < last_revision;
   if (!isRepeated) return formatTime(time);

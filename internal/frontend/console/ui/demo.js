@@ -40,12 +40,12 @@ function describe(now) {
   if (now.refused) return 'To stop members here, open the address that pontoon demo printed.';
   if (now.lost) return 'An acknowledged write was lost. This must not happen: please report it.';
   if (now.problem) return `${now.problem}.`;
-  if (now.failure && now.stopped.length < 2) return `Writes fail: ${now.failure}.`;
+  if (now.failure && now.stopped.length < 2) return `Writes are failing: ${now.failure}.`;
   if (!now.outage) return 'It increases twice a second. Stop the leader, and see what happens to the writes.';
   if (now.summary) return now.summary;
   if (now.stopped.length > 1)
-    return `Writes wait, because ${inWords(now.stopped.length)} of three members are stopped. Start them again.`;
-  return 'Writes wait for a new leader.';
+    return `Writes are waiting because ${inWords(now.stopped.length)} of three members are stopped. Start them again.`;
+  return 'Writes are waiting for a new leader.';
 }
 
 function draw(now) {
