@@ -382,7 +382,7 @@ var mutants = []mutant{
 	{
 		name:   "a member does not check its data in memory",
 		file:   "main.go",
-		before: `	g.Go("scrubber", s.fsm.Scrub)`,
+		before: `	g.Go("scrubber", s.afterReplay(s.fsm.Scrub))`,
 		after:  "",
 		test:   "TestServerConnectsItsParts",
 	},
