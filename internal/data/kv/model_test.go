@@ -436,7 +436,16 @@ func (m *model) txn(c *Command) Result {
 		}
 	}
 	before := maps.Clone(m.entries)
-	next := m.revision + 1
+	var puts int64 // in earlier revisions
+	finishRevision := func() {
+		next := m.revision + 1
+		m.commit(before)
+		if out.Put > puts { // even if all keys that were put have been deleted again
+			m.revision = next
+		}
+		before = maps.Clone(m.entries)
+		puts = out.Put
+	}
 	end := 0 // of the current operation of t, with its nested operations
 	for i := range ops {
 		if i == end {
@@ -450,14 +459,10 @@ func (m *model) txn(c *Command) Result {
 			out.Ops = append(out.Ops, r)
 		}
 		if t.SeparateRevisions && i+1 == end {
-			m.commit(before)
-			before = maps.Clone(m.entries)
+			finishRevision()
 		}
 	}
-	m.commit(before)
-	if out.Put > 0 && !t.SeparateRevisions { // even if the transaction has deleted all that it has put
-		m.revision = next
-	}
+	finishRevision()
 	return Result{Revision: m.revision, Txn: out}
 }
 
