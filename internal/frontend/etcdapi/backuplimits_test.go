@@ -1,3 +1,5 @@
+//go:build long || race
+
 package etcdapi
 
 import (
@@ -24,6 +26,8 @@ import (
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/testing/effort"
 )
+
+// The test in this file is too slow for go test ./..., but .ci/run race runs it for every commit.
 
 // filler drives a state to its limits with valid commands. It hard-codes few of the limits; instead, it adds data until
 // a command is refused.
