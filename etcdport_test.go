@@ -415,11 +415,31 @@ func TestEtcdPortSharesConnections(t *testing.T) {
 // wantCommand runs a command, and checks its exit code and that its output contains a text.
 func wantCommand(t *testing.T, args string, code int, text string) {
 	t.Helper()
-	var out strings.Builder
-	got := cli.Main(t.Context(), "", cli.Command(strings.Fields(args)), &out, &out)
-	if got != code || !strings.Contains(out.String(), text) {
-		t.Errorf("%s: exit code %d, want %d and %q:\n%s", args, got, code, text, &out)
+	if got, output := runCommand(t, args); got != code || !strings.Contains(output, text) {
+		t.Errorf("%s: exit code %d, want %d and %q:\n%s", args, got, code, text, output)
 	}
+}
+
+// awaitHealthy repeats pontoon status until it succeeds, and checks its output. On a busy machine, a slow disk can
+// impair the cluster at any time.
+func awaitHealthy(t *testing.T, flags, text string) {
+	t.Helper()
+	var code int
+	var output string
+	defer func() { t.Log(output) }() // explains a failure
+	poll.Until(t, "a healthy cluster", func() bool {
+		code, output = runCommand(t, "status"+flags)
+		return code == 0
+	})
+	if !strings.Contains(output, text) {
+		t.Errorf("the status does not contain %q", text)
+	}
+}
+
+func runCommand(t *testing.T, args string) (code int, output string) {
+	var out strings.Builder
+	code = cli.Main(t.Context(), "", cli.Command(strings.Fields(args)), &out, &out)
+	return code, out.String()
 }
 
 func TestCommandsWithClientCertificate(t *testing.T) {
@@ -429,7 +449,7 @@ func TestCommandsWithClientCertificate(t *testing.T) {
 	to := server + " --cert " + m.ca.file("client.crt") + " --key " + m.ca.file("client.key")
 	backup := filepath.Join(t.TempDir(), "backup")
 
-	wantCommand(t, "status"+to, 0, "leader")
+	awaitHealthy(t, to, "leader")
 	wantCommand(t, to+" ls", 0, "app/a")
 	wantCommand(t, "backup "+backup+to, 0, "1 key ")
 	wantCommand(t, "del --prefix app/"+to, 0, "--change 3")
@@ -545,7 +565,7 @@ func TestUnprotectedPeerPort(t *testing.T) {
 			t.Errorf("on %s: %s", host, status)
 		}
 		if exposed {
-			wantCommand(t, "status"+m.flagsFor("root"), 0, "Advice:  member 1: "+config.PeerPortAdvice)
+			awaitHealthy(t, m.flagsFor("root"), "Advice:  member 1: "+config.PeerPortAdvice)
 		}
 	}
 }

@@ -29,7 +29,8 @@ func TestRunbook(t *testing.T) {
 	harness.Need(t, "minio", "age-keygen", "etcd", "etcdctl")
 	s := newMachines(t, 4)
 	s.migrateFromEtcd()
-	s.run("pontoon status", "token create web")
+	s.awaitHealthy(s.block("pontoon status"))
+	s.run("token create web")
 
 	s.Procs[3].Kill()
 	s.replace(3)
@@ -110,9 +111,13 @@ func TestStandby(t *testing.T) {
 	s := newMachines(t, 4)
 	s.run("go build", "cat > pontoon.env")
 	s.replace(1, 2, 3)
-	s.run("pontoon status", "token create web")
+	s.awaitHealthy(s.block("pontoon status"))
+	s.run("token create web")
 	s.join(4, s.operator.run(s.block("members add --learner")))
-	s.do("pontoon put --ttl 1h leased 1; pontoon get leased --endpoints 10.0.0.4:9121; pontoon status # → 1…4 of 4 members are up…learner…")
+	s.do("pontoon put --ttl 1h leased 1; pontoon get leased --endpoints 10.0.0.4:9121 # → 1")
+	if status := s.awaitHealthy("pontoon status"); !readmeMatches(status, "…4 of 4 members are up…learner…") {
+		t.Errorf("pontoon status prints %q", status)
+	}
 	s.Procs[4].Stop()
 	s.do("pontoon put missed 1")
 	s.Kill(1, 2, 3)
@@ -189,6 +194,19 @@ func (s *machines) run(texts ...string) {
 	for _, text := range texts {
 		s.do(s.block(text))
 	}
+}
+
+// awaitHealthy repeats commands that end in pontoon status until it succeeds, and returns their output. On a busy
+// machine, a slow disk or an election can impair the cluster at any time.
+func (s *machines) awaitHealthy(commands string) (output string) {
+	s.T.Helper()
+	const failed = "the command failed"
+	defer func() { s.T.Log(output) }() // explains a timeout
+	poll.Until(s.T, "a healthy cluster", func() bool {
+		output = s.operator.run(strings.TrimSpace(commands) + " || echo " + failed)
+		return !strings.HasSuffix(output, failed)
+	})
+	return output
 }
 
 // install runs step 3 of docs/systemd.md.
