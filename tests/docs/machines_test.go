@@ -116,7 +116,7 @@ func TestStandby(t *testing.T) {
 	s.join(4, s.operator.run(s.block("members add --learner")))
 	s.do("pontoon put --ttl 1h leased 1; pontoon get leased --endpoints 10.0.0.4:9121 # → 1")
 	if status := s.awaitHealthy("pontoon status"); !readmeMatches(status, "…4 of 4 members are up…learner…") {
-		t.Errorf("pontoon status prints %q", status)
+		t.Errorf("pontoon status prints %q, want 4 of 4 members up, including a learner", status)
 	}
 	s.Procs[4].Stop()
 	s.do("pontoon put missed 1")
@@ -196,7 +196,7 @@ func (s *machines) run(texts ...string) {
 	}
 }
 
-// awaitHealthy repeats commands that end in pontoon status until it succeeds, and returns their output. On a busy
+// awaitHealthy repeats the commands until the last one, pontoon status, succeeds, and returns their output. On a busy
 // machine, a slow disk or an election can impair the cluster at any time.
 func (s *machines) awaitHealthy(commands string) (output string) {
 	s.T.Helper()

@@ -436,11 +436,11 @@ func (m *model) txn(c *Command) Result {
 		}
 	}
 	before := maps.Clone(m.entries)
-	var puts int64 // in earlier revisions
+	var puts int64 // the number of puts in this transaction's earlier revisions
 	finishRevision := func() {
 		next := m.revision + 1
 		m.commit(before)
-		if out.Put > puts { // even if all keys that were put have been deleted again
+		if out.Put > puts { // even if every key that was put has since been deleted
 			m.revision = next
 		}
 		before = maps.Clone(m.entries)
