@@ -3,8 +3,6 @@ package kv
 import (
 	"testing"
 	"time"
-
-	"github.com/tidwall/btree"
 )
 
 // full returns a state that uses all of its parts.
@@ -54,11 +52,11 @@ func TestCheckDetectsDamage(t *testing.T) {
 		"result without timer":        func(s *State) { s.idempotency.due.running.PopMin() },
 		"timer without result":        func(s *State) { s.idempotency.due.add("x", 0, 3) },
 		"tombstone hash":              func(s *State) { s.idempotency.tombstoneSum++ },
-		"tombstone not in the set":    func(s *State) { s.idempotency.tombstoneSet = new(btree.Set[uint64]) },
+		"tombstone not in the set":    func(s *State) { s.idempotency.tombstoneSet = newSortedMap[uint64, struct{}]() },
 		"block hash":                  func(s *State) { s.history.archive.sum++ },
 		"archive size":                func(s *State) { s.history.archive.size++ },
 		"block size":                  func(s *State) { s.history.archive.last.eventBytes++ },
-		"extra tombstone in the set":  func(s *State) { s.idempotency.tombstoneSet.Insert(3) },
+		"extra tombstone in the set":  func(s *State) { s.idempotency.tombstoneSet.Set(3, struct{}{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := full(t)

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/tidwall/btree"
 )
 
 // Limits of what is stored for idempotency keys.
@@ -58,7 +56,7 @@ func (r *storedResult) principal() string {
 // the original result. After that, a hash of the key remains for some time as a tombstone: it
 // refuses a late retry, which would otherwise execute the command again.
 type idempotencyTable struct {
-	results     *btree.Map[string, storedResult]
+	results     sortedMap[string, storedResult]
 	due         timers[string]
 	bytes       int64 // sum of storedResult.size
 	byPrincipal usageByPrincipal
@@ -68,7 +66,7 @@ type idempotencyTable struct {
 	// only appended to, and elements never change, so clones can share it. tombstoneSet has the
 	// same hashes.
 	tombstones   []uint64
-	tombstoneSet *btree.Set[uint64]
+	tombstoneSet sortedMap[uint64, struct{}]
 	tombstoneSum uint64 // sum of tombstones, modulo 2^64
 
 	// These limits are the constants above, except in tests.
@@ -78,10 +76,10 @@ type idempotencyTable struct {
 
 func newIdempotencyTable() idempotencyTable {
 	return idempotencyTable{
-		results:           new(btree.Map[string, storedResult]),
+		results:           newSortedMap[string, storedResult](),
 		due:               newTimers[string](),
-		tombstoneSet:      new(btree.Set[uint64]),
-		byPrincipal:       usageByPrincipal{new(btree.Map[string, Usage])},
+		tombstoneSet:      newSortedMap[uint64, struct{}](),
+		byPrincipal:       usageByPrincipal{newSortedMap[string, Usage]()},
 		maxResults:        MaxResults,
 		maxTombstones:     maxTombstones,
 		maxAdvanceResults: maxAdvanceResults,
@@ -127,11 +125,11 @@ func (t *idempotencyTable) remove(key string) storedResult {
 
 // addTombstone adds a tombstone unless it exists, and drops the oldest if there are too many.
 func (t *idempotencyTable) addTombstone(hash uint64) {
-	if t.tombstoneSet.Contains(hash) {
+	if _, exists := t.tombstoneSet.Get(hash); exists {
 		return
 	}
 	t.tombstones = append(t.tombstones, hash)
-	t.tombstoneSet.Insert(hash)
+	t.tombstoneSet.Set(hash, struct{}{})
 	t.tombstoneSum += hash
 	for len(t.tombstones) > t.maxTombstones {
 		t.tombstoneSet.Delete(t.tombstones[0])
@@ -163,7 +161,7 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 	if stored, ok := table.results.Get(id.Key); ok {
 		return s.replay(c, &stored)
 	}
-	if table.tombstoneSet.Contains(tombstoneHash(id.Key)) {
+	if _, exists := table.tombstoneSet.Get(tombstoneHash(id.Key)); exists {
 		return s.refuse(RefusedExpired)
 	}
 	class, ok := table.chooseClass()

@@ -4,8 +4,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/tidwall/btree"
 )
 
 // maxAdvanceKeys limits how many leases one clock advance starts, and how many keys it deletes, so that the log is not
@@ -44,11 +42,11 @@ func (l *lease) code(c *coder) {
 // leases are all leases of a state.
 type leases struct {
 	lastID      int64 // the highest ID that was assigned; IDs are never reused, except those that clients choose
-	byID        *btree.Map[int64, lease]
+	byID        sortedMap[int64, lease]
 	due         timers[int64]
-	keys        *btree.BTreeG[attachment] // one for each entry that has a lease
-	sum         uint64                    // sum of hashOf over byID, modulo 2^64
-	bytes       int64                     // size of the keys in keys
+	keys        sortedSet[attachment] // one for each entry that has a lease
+	sum         uint64                // sum of hashOf over byID, modulo 2^64
+	bytes       int64                 // size of the keys in keys
 	byPrincipal usageByPrincipal
 	epochs      epochs
 
@@ -66,15 +64,15 @@ type attachment struct {
 
 func newLeases() leases {
 	return leases{
-		byID: new(btree.Map[int64, lease]),
+		byID: newSortedMap[int64, lease](),
 		due:  newTimers[int64](),
-		keys: newTree(func(a, b attachment) bool {
+		keys: newSortedSet(func(a, b attachment) bool {
 			if a.lease != b.lease {
 				return a.lease < b.lease
 			}
 			return a.key < b.key
 		}),
-		byPrincipal:    usageByPrincipal{new(btree.Map[string, Usage])},
+		byPrincipal:    usageByPrincipal{newSortedMap[string, Usage]()},
 		maxAdvanceKeys: maxAdvanceKeys,
 	}
 }

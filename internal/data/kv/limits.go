@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"github.com/tidwall/btree"
 )
 
 // Limits are the quota of a token. They restrict how much can be stored under the prefixes that the token may write,
@@ -124,7 +122,7 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 
 // usageByPrincipal is each token's usage of a resource other than keys, indexed by Command.By. It is not encoded,
 // because it follows from the rest of the state.
-type usageByPrincipal struct{ of *btree.Map[string, Usage] }
+type usageByPrincipal struct{ of sortedMap[string, Usage] }
 
 func (p usageByPrincipal) add(principal string, change Usage) {
 	u, _ := p.of.Get(principal)

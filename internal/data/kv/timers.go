@@ -2,8 +2,6 @@ package kv
 
 import (
 	"cmp"
-
-	"github.com/tidwall/btree"
 )
 
 // MaxLag returns how far the state's clock may lag the leader's, beyond the usual few heartbeats, given the time left
@@ -28,8 +26,8 @@ type timer[ID cmp.Ordered] struct {
 // timers sorts the timers of leases, results or tokens by time. Each timer is in one of the two
 // trees.
 type timers[ID cmp.Ordered] struct {
-	waiting *btree.BTreeG[timer[ID]] // for a clock advance; at is a log index
-	running *btree.BTreeG[timer[ID]] // at is a deadline in the state's clock
+	waiting sortedSet[timer[ID]] // for a clock advance; at is a log index
+	running sortedSet[timer[ID]] // at is a deadline in the state's clock
 }
 
 func newTimers[ID cmp.Ordered]() timers[ID] {
@@ -39,7 +37,7 @@ func newTimers[ID cmp.Ordered]() timers[ID] {
 		}
 		return a.id < b.id
 	}
-	return timers[ID]{newTree(less), newTree(less)}
+	return timers[ID]{newSortedSet(less), newSortedSet(less)}
 }
 
 func (t *timers[ID]) clone() timers[ID] {
@@ -48,7 +46,7 @@ func (t *timers[ID]) clone() timers[ID] {
 
 // locate returns the tree for a timer, and the timer. It waits since index if deadline is not
 // positive.
-func (t *timers[ID]) locate(id ID, deadline int64, index uint64) (*btree.BTreeG[timer[ID]], timer[ID]) {
+func (t *timers[ID]) locate(id ID, deadline int64, index uint64) (sortedSet[timer[ID]], timer[ID]) {
 	if deadline <= 0 {
 		return t.waiting, timer[ID]{int64(index), id}
 	}

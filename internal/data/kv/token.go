@@ -9,8 +9,6 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
-
-	"github.com/tidwall/btree"
 )
 
 // Token limits. A single command restores all tokens and their leases, and that command must fit in
@@ -108,7 +106,7 @@ func (t *Token) code(c *coder) {
 
 // tokens are all tokens of a state.
 type tokens struct {
-	byName   *btree.Map[string, token]
+	byName   sortedMap[string, token]
 	due      timers[string]
 	sum      uint64 // sum of hashOf over byName, modulo 2^64
 	bytes    int64  // sum of Token.Size
@@ -119,7 +117,7 @@ type tokens struct {
 }
 
 func newTokens() tokens {
-	return tokens{byName: new(btree.Map[string, token]), due: newTimers[string]()}
+	return tokens{byName: newSortedMap[string, token](), due: newTimers[string]()}
 }
 
 func (ts *tokens) clone() tokens {
