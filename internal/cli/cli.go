@@ -87,7 +87,7 @@ func (e *exitError) Error() string { return e.text }
 func Main(ctx context.Context, version string, command []string, stdout, stderr io.Writer) int {
 	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE still
 	// ends the others, as in pontoon ls | head. Unlike signal.Ignore, signal.Notify does not affect child processes.
-	if slices.Contains([]string{"mirror", "backup", "restore", "undo", "lock", "register"}, command[0]) {
+	if slices.Contains([]string{"backup", "restore", "undo", "lock", "register"}, command[0]) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
 
@@ -175,7 +175,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 		historyCommand(), undoCommand(),
 		statusCommand(), membersCommand(), leaderCommand(),
 		lockCommand(), registerCommand(),
-		backupCommand(), restoreCommand(), verifyCommand(), mirrorCommand(),
+		backupCommand(), restoreCommand(), verifyCommand(),
 		benchCommand(),
 		secretCommand(), caCommand(), tokenCommand(),
 		recoverCommand(),

@@ -52,7 +52,8 @@ restored unless you add --allow-anonymous.`,
 	f := addPlanFlags(command)
 	tokens := command.Flags().Bool("tokens", false,
 		"restore missing tokens, even revoked ones (default: only if the cluster has never had a token)")
-	allowAnonymous := addAllowAnonymousFlag(command)
+	allowAnonymous := command.Flags().Bool("allow-anonymous", false,
+		"continue even if the source required authentication and the target will serve the keys to everyone")
 	command.MarkFlagsMutuallyExclusive("tokens", "prefix", "match")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		if f.delete && !f.selectsKeys() {
@@ -76,11 +77,6 @@ restored unless you add --allow-anonymous.`,
 		}
 		return r.run()
 	})
-}
-
-func addAllowAnonymousFlag(c *cobra.Command) *bool {
-	return c.Flags().Bool("allow-anonymous", false,
-		"continue even if the source required authentication and the target will serve the keys to everyone")
 }
 
 func restoreTitle(s *backup.Source) string {

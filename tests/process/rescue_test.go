@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -60,30 +59,24 @@ func TestProcessSaveWithoutMajority(t *testing.T) {
 	}
 }
 
-// The mirror finishes although the reader of its output has exited. SIGPIPE still ends commands that only print.
+// A backup succeeds although the reader of its output has exited. SIGPIPE still ends commands that only print.
 func TestProcessClosedOutput(t *testing.T) {
 	t.Parallel()
-	from, to := harness.StartCluster(t, 1), harness.NewCluster(t, 1)
-	from.Procs[1].Put("my-key", "before")
-	to.Spawn(1, "--initial-data", harness.WriteFile(t, to.Dir, "etcd.db", saveSnapshot(t, from))).WaitReady()
+	s := harness.StartCluster(t, 1)
+	s.Procs[1].Put("my-key", "my value")
 	r, w, err := os.Pipe()
 	harness.Must(t, err)
 	harness.Must(t, r.Close())
 	defer w.Close()
 
-	mirror := harness.Command(to.Dir, nil, pontoontest.Binary(t),
-		"mirror", "--from", from.Members[0].EtcdURL, "--to", to.Members[0].EtcdURL)
-	mirror.Stdout, mirror.Stderr = w, w
-	harness.Must(t, mirror.Start())
-	defer func() { _ = mirror.Process.Kill() }() // fails if it has exited
-	from.Procs[1].Put("my-key", "after")
-	poll.Until(t, "the change to be copied", func() bool { return to.Procs[1].Status().Revision == 3 })
-	harness.Must(t, mirror.Process.Signal(syscall.SIGINT))
-	if err := mirror.Wait(); err != nil {
-		t.Errorf("mirror: %v", err)
+	backup := harness.Command(s.Dir, nil, pontoontest.Binary(t), "backup", "saved.ndjson", "--endpoints", s.ClientURL(1))
+	backup.Stdout = w
+	backup.Stderr = w
+	if err := backup.Run(); err != nil {
+		t.Errorf("backup: %v", err)
 	}
 
-	ls := harness.Command(to.Dir, nil, pontoontest.Binary(t), "ls", "--endpoints", to.ClientURL(1))
+	ls := harness.Command(s.Dir, nil, pontoontest.Binary(t), "ls", "--endpoints", s.ClientURL(1))
 	ls.Stdout = w
 	if err := ls.Run(); err == nil || err.Error() != "signal: broken pipe" {
 		t.Errorf("ls: %v", err)

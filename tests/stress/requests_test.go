@@ -71,9 +71,6 @@ type catalog struct {
 	}
 }
 
-// sameRequestAs names, for each method without a protobuf description, another method with the same request type.
-var sameRequestAs = map[string]string{"pontoon.Mirror.Apply": "etcdserverpb.KV.Txn"}
-
 func newCatalog(t *testing.T) *catalog {
 	doc, methods := openapitest.Load(t), etcdapi.Methods()
 	c := &catalog{schemas: doc.Components.Schemas}
@@ -86,10 +83,10 @@ func newCatalog(t *testing.T) *catalog {
 		c.calls = append(c.calls, one)
 	}
 	for _, path := range slices.Sorted(maps.Keys(methods)) {
-		name := protoreflect.FullName(cmp.Or(sameRequestAs[methods[path]], methods[path]))
+		name := protoreflect.FullName(methods[path])
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 		if err != nil {
-			t.Fatalf("cannot attack %s; import its description, or add it to sameRequestAs: %v", path, err)
+			t.Fatalf("cannot attack %s; import its description: %v", path, err)
 		}
 		m := d.(protoreflect.MethodDescriptor)
 		op := &openapitest.Operation{Method: http.MethodPost, Path: path}

@@ -17,7 +17,6 @@
 //	auth.go     users, roles and logins
 //	snapshot.go snapshots in etcd's format
 //	metrics.go  the metrics of calls
-//	mirror.go   an additional call, which speeds up pontoon mirror
 //	json.go     the same calls as JSON, and /version
 //
 // It accesses the member through a Node. Package frontend has what it shares with the HTTP API.
@@ -197,7 +196,6 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		s.addGRPC(*d)
 		s.addJSON(d)
 	}
-	s.addGRPC(mirrorService)
 	healthpb.RegisterHealthServer(s.rpc, healthService{node: node})
 	return s
 }

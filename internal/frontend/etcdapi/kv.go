@@ -336,7 +336,7 @@ func (s *Server) propose(ctx context.Context, r proto.Message, command kv.Comman
 	if err := command.Validate(); err != nil {
 		return kv.Result{}, badRequest(err)
 	}
-	return s.execute(ctx, c, &command)
+	return c.Execute(frontend.ProposeOrRead(s.node), &command)
 }
 
 // Put writes a key.

@@ -32,22 +32,20 @@ func TestMemoryForResults(t *testing.T) {
 		r := parse[pb.RangeRequest](t, `key: "0" range_end: "a" `+options)
 		return func() error { return errorOf(s.Range(ctx, r)) }
 	}
-	deletes := parse[pb.TxnRequest](t, strings.Repeat(`success {request_delete_range {key: "x"}}`, 1_000))
 	s.waiting.Used.Store(maxWaiting) // so that calls fail instead of waiting for memory
 	budget := &s.limits.Memory.Results
 	for name, tt := range map[string]struct {
 		call    func() error
 		without error // the result without memory
 	}{
-		"all keys":         {get(""), errs.Overloaded},
-		"a high limit":     {get("limit: 1001"), errs.Overloaded},
-		"a low limit":      {get("limit: 1000"), nil},
-		"sorted keys":      {get("limit: 1 sort_order: DESCEND"), errs.Overloaded},
-		"filtered keys":    {get("limit: 1 min_mod_revision: 1"), errs.Overloaded},
-		"a rebuilt value":  {get("limit: 1 " + archived), errs.Overloaded},
-		"a count":          {get("count_only: true"), nil},
-		"all leases":       {func() error { return errorOf(s.LeaseLeases(ctx, nil)) }, errs.Overloaded},
-		"mirrored changes": {func() error { return errorOf(s.applyRevisions(ctx, deletes)) }, errs.Overloaded},
+		"all keys":        {get(""), errs.Overloaded},
+		"a high limit":    {get("limit: 1001"), errs.Overloaded},
+		"a low limit":     {get("limit: 1000"), nil},
+		"sorted keys":     {get("limit: 1 sort_order: DESCEND"), errs.Overloaded},
+		"filtered keys":   {get("limit: 1 min_mod_revision: 1"), errs.Overloaded},
+		"a rebuilt value": {get("limit: 1 " + archived), errs.Overloaded},
+		"a count":         {get("count_only: true"), nil},
+		"all leases":      {func() error { return errorOf(s.LeaseLeases(ctx, nil)) }, errs.Overloaded},
 		"keys of a lease": {
 			func() error { return errorOf(s.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1})) }, errs.Overloaded,
 		},

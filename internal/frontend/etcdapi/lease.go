@@ -213,7 +213,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 
 		// Round down to whole seconds below the remaining time, so that waiting one second more is enough.
 		resp.TTL = int64((l.Remaining - time.Millisecond) / time.Second)
-		resp.GrantedTTL = int64((l.TTL + time.Second - 1) / time.Second) // rounded up, so that a copy does not end early
+		resp.GrantedTTL = int64((l.TTL + time.Second - 1) / time.Second) // rounded up, as in snapshots
 		if r.Keys {
 			for _, key := range keys {
 				resp.Keys = append(resp.Keys, etcdsnap.KeyBytes(key))

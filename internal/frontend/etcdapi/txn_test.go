@@ -192,3 +192,5 @@ func TestLargeRangeInTxn(t *testing.T) {
 		}
 	}
 }
+
+func txnCommand(ops ...kv.TxnOp) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: ops}} }

@@ -35,8 +35,8 @@ var importRules = []struct {
 		apis := []string{"internal/frontend/httpapi", "internal/frontend/etcdapi"}
 		return within(from, apis...) && within(to, apis...)
 	}},
-	{"only etcd's API and the mirror use gRPC", func(from, to string) bool {
-		return within(to, "google.golang.org/grpc") && !within(from, "internal/frontend/etcdapi", "internal/cli/mirror", "tests")
+	{"only etcd's API uses gRPC", func(from, to string) bool {
+		return within(to, "google.golang.org/grpc") && !within(from, "internal/frontend/etcdapi", "tests")
 	}},
 	{"the Go client adds no dependencies to other programs", func(from, to string) bool {
 		client := []string{"client", "api", "internal/base/secret"}
