@@ -113,13 +113,20 @@ func (l *Lease) keepAlive(sent time.Time) {
 }
 
 // Release ends the lease, which deletes its keys. The error is api.CodeLeaseNotFound if it had
-// already ended.
+// already ended, unless an attempt whose response was lost may have ended it.
 func (l *Lease) Release() error {
 	l.cancel(errReleased)
 	<-l.stopped
 	return l.c.revokeLease(context.WithoutCancel(l.ctx), l.ID)
 }
 
+// revokeLease sends no Idempotency-Key, because the clients that compete for a lock can use up the
+// space for stored results. Revoking a lease twice does no harm.
 func (c *Client) revokeLease(ctx context.Context, lease string) error {
-	return c.Do(ctx, http.MethodDelete, "/v1/leases/"+lease, nil, nil)
+	r := request{method: http.MethodDelete, path: "/v1/leases/" + lease, repeatable: true, readResponse: decode(nil)}
+	err := c.send(ctx, &r)
+	if r.uncertain && errors.Is(err, api.CodeLeaseNotFound) {
+		return nil // an earlier attempt may have revoked it
+	}
+	return err
 }

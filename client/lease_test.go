@@ -140,3 +140,27 @@ func TestLockCanceled(t *testing.T) {
 		}
 	})
 }
+
+// A release needs no stored result, and still succeeds if its first response is lost.
+func TestReleaseWithoutIdempotencyKey(t *testing.T) {
+	gone := failsWith(api.CodeLeaseNotFound, api.OutcomeNotApplied)
+	for _, x := range []struct {
+		script member
+		want   error
+	}{
+		{gone, api.CodeLeaseNotFound},
+		{then(frozen, gone), nil},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cl, _ := newFake(t, func(req *http.Request) (*http.Response, error) {
+				if req.Header.Get("Idempotency-Key") != "" {
+					t.Error("the request has an Idempotency-Key")
+				}
+				return x.script(req)
+			})
+			if err := cl.revokeLease(t.Context(), "5"); !errors.Is(err, x.want) {
+				t.Errorf("got %v, want %v", err, x.want)
+			}
+		})
+	}
+}

@@ -53,8 +53,9 @@ type request struct {
 	// the next member.
 	readResponse func(header http.Header, body io.Reader) error
 
-	endpoint uint32    // of the latest attempt, as Client.current
-	sentAt   time.Time // start of the latest attempt
+	endpoint  uint32    // of the latest attempt, as Client.current
+	sentAt    time.Time // start of the latest attempt
+	uncertain bool      // an earlier attempt may have taken effect, or may do so later
 	// minTimeout is the minimum time for an attempt: twice that of the slowest error response. With
 	// less time, an attempt could end without a response, and the outcome of a write would be
 	// unknown.
@@ -86,7 +87,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	}
 
 	pause := minRetryDelay
-	unknown := false     // an earlier attempt may have taken effect, or may do so later
+	r.uncertain = false
 	var lastReply *Error // the latest error response, which is more useful than a later timeout
 	for attempts := 1; ; attempts++ {
 		r.endpoint = c.current.Load()
@@ -119,7 +120,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 			}
 		}
 
-		if e != nil && unknown && !r.isDefinitive(e.Code) {
+		if e != nil && r.uncertain && !r.isDefinitive(e.Code) {
 			e.Outcome = api.OutcomeUnknown
 		}
 		if e != nil && e.Status != 0 {
@@ -135,7 +136,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		case !again:
 			return fmt.Errorf("%s %s: %w", r.method, r.path, err)
 		}
-		unknown = unknown || e.Outcome == api.OutcomeUnknown
+		r.uncertain = r.uncertain || e.Outcome == api.OutcomeUnknown
 	}
 }
 
