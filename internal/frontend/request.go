@@ -24,6 +24,8 @@ type Request struct {
 	Limits *Limits
 	// Context ends when the client disconnects.
 	Context context.Context
+	// Cancelable makes every wait end with Context, even a short one (see WithDeadline).
+	Cancelable bool
 	// Deadline ends all waits of the request. Zero means that each wait may take Limits.DefaultTimeout.
 	Deadline time.Time
 	// Method and Path name the call in the audit log, and Target names the key, lease, member or token in its path.
@@ -53,15 +55,16 @@ func (r *Request) CheckRead(spans ...kv.Span) error {
 
 // WithDeadline returns the context for a wait on the store.
 //
-// The context ends with the connection only if the request may wait longer than Limits.DefaultTimeout. net/http also
-// reports a client as gone if it has closed only its sending half of the connection, as `nc -N` does, and is still
-// waiting for the response.
+// The context ends with the connection only if the request is Cancelable or may wait longer than Limits.DefaultTimeout.
+// net/http also reports a client as gone if it has closed only its sending half of the connection, as `nc -N` does, and
+// is still waiting for the response.
 func (r *Request) WithDeadline() (context.Context, context.CancelFunc) {
 	usual := time.Now().Add(r.Limits.DefaultTimeout)
-	if r.Deadline.After(usual) {
-		return context.WithDeadline(r.Context, r.Deadline)
+	deadline := cmp.Or(r.Deadline, usual)
+	if r.Cancelable || deadline.After(usual) {
+		return context.WithDeadline(r.Context, deadline)
 	}
-	return context.WithDeadline(context.WithoutCancel(r.Context), cmp.Or(r.Deadline, usual))
+	return context.WithDeadline(context.WithoutCancel(r.Context), deadline)
 }
 
 // InSlot admits the request for as long as f runs. Calls to Wait, Read and Execute in f share its slot.

@@ -75,6 +75,29 @@ func withinShare(n, held, free, limit int64) bool {
 	return first || held <= free
 }
 
+// MayWait reports whether a request may start to wait for other clients, as a watch or a call for a lock does, while
+// used of limit slots are taken, including its own. An eighth must remain free for the requests that end such waits.
+// See "Waiters" in docs/decisions/limits.md.
+//
+// Waiters need no counter of their own: each one takes its slots before this check, so the last one to pass it has
+// counted all the others.
+func MayWait(used, limit int64) bool {
+	spare := max(limit/8, min(limit-1, 1)) // at least one slot, unless there is only one
+	return limit-used >= spare
+}
+
+// MayWait is like the function MayWait, but also keeps a part of a token's share free: the token must hold fewer than
+// half as many slots as remain.
+func (s *Slots) MayWait(principal string, limit int) bool { return s.mayWait(principal, int64(limit)) }
+
+func (s *Slots) mayWait(principal string, limit int64) bool {
+	used, held := s.add(principal, 0)
+	if principal != "" && 2*held >= limit-used {
+		return false
+	}
+	return MayWait(used, limit)
+}
+
 // add changes the number of slots that a principal has. It returns how many slots are in use in total, and how many of
 // them the principal has.
 func (s *Slots) add(principal string, n int64) (used, held int64) {

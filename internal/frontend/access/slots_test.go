@@ -92,3 +92,23 @@ func BenchmarkSlots(b *testing.B) {
 		})
 	}
 }
+
+// Whatever the limit is, some requests can wait, and the same client still gets a slot to end their wait.
+func TestWaitersLeaveSlots(t *testing.T) {
+	for _, principal := range []string{"", "app"} {
+		for limit := 4; limit <= 200; limit++ {
+			var s Slots
+			for s.Acquire(principal, limit) {
+				if !s.MayWait(principal, limit) {
+					s.Release(principal)
+					break
+				}
+			}
+			waiters := int(s.Used.Load())
+			others := acquireAll(&s, principal, limit)
+			if waiters < limit/4 || others < max(limit/8, 1) {
+				t.Errorf("principal %q with %d slots: %d waiters and %d other requests", principal, limit, waiters, others)
+			}
+		}
+	}
+}

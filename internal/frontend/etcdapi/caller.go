@@ -27,6 +27,7 @@ type call struct {
 	logsIn         atomic.Bool  // Authenticate has started
 	identified     bool         // the sender was identified before the message was read
 	needsNoToken   bool         // the method is one of needNoToken; set only for gRPC
+	cancelable     bool         // see frontend.Request.Cancelable
 	json           bool         // the call uses JSON instead of gRPC
 	requiresLeader bool         // the client prefers an error to waiting for a leader
 }
@@ -78,11 +79,12 @@ func (s *Server) known(c *call) (principal string, ok bool) {
 func (s *Server) request(ctx context.Context) *frontend.Request {
 	c := callOf(ctx)
 	return &frontend.Request{
-		Caller:  access.Caller{Credentials: c.Credentials, Access: s.access},
-		Limits:  &s.limits,
-		Context: ctx,
-		Method:  http.MethodPost,
-		Path:    c.path,
+		Caller:     access.Caller{Credentials: c.Credentials, Access: s.access},
+		Limits:     &s.limits,
+		Context:    ctx,
+		Cancelable: c.cancelable,
+		Method:     http.MethodPost,
+		Path:       c.path,
 	}
 }
 

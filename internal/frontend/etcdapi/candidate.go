@@ -1,27 +1,25 @@
 package etcdapi
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/concurrency"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
-	"pontoon/internal/frontend/access"
 )
 
-// These errors have etcd's texts, which clients compare, and a code that clients do not retry.
-var (
-	errLockKeyGone     = status.Error(codes.FailedPrecondition, concurrency.ErrSessionExpired.Error())
-	errCampaignKeyGone = status.Error(codes.FailedPrecondition, concurrency.ErrElectionNotLeader.Error())
+const (
+	candidateBytes = 16 << 10              // memory for a candidate's watcher and goroutines, in addition to its call
+	nameCopies     = 8                     // copies of the name in a candidate's keys and spans
+	leaveInterval  = 50 * time.Millisecond // between attempts to leave the queue on an overloaded member
 )
 
 // candidate is a caller of Lock or Campaign. Each candidate for "name" has a key "name/LEASE", where LEASE is the
@@ -35,13 +33,14 @@ var (
 //
 // A candidate never reads the values of other candidates, because no memory is reserved for copies of them.
 type candidate struct {
-	s       *Server
-	client  *clientv3.Client
-	prefix  string
-	key     string
-	lease   clientv3.LeaseID
-	errGone error // The call fails with this error if the key is deleted.
+	s         *Server
+	name      []byte
+	lease     int64  // If it is zero, run grants a lease.
+	value     []byte // It is part of the request, whose memory stays reserved until the call ends.
+	setsValue bool   // The value also replaces that of an existing key.
+	errGone   error  // The call fails with this error if the key is deleted.
 
+	key     []byte
 	created int64              // The create revision of the key. It is zero until join has created or found the key.
 	joined  *pb.ResponseHeader // The header of the transaction that created or found the key.
 
@@ -50,48 +49,88 @@ type candidate struct {
 	queued bool
 }
 
-func (s *Server) newCandidate(client *clientv3.Client, name []byte, lease int64, errGone error) *candidate {
-	return &candidate{
-		s:       s,
-		client:  client,
-		prefix:  string(name) + "/",
-		key:     fmt.Sprintf("%s/%x", name, lease),
-		lease:   clientv3.LeaseID(lease),
-		errGone: errGone,
+// candidatesFor returns the span that contains the keys of all candidates for a lock or an election.
+func candidatesFor(name []byte) kv.Span { return kv.Prefix(string(name) + "/") }
+
+// run waits until the candidate wins, and returns the header of the read that showed the win. It fails if there are too
+// many waiters, if this member becomes unavailable, or if the caller's credentials are revoked.
+func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
+	sender, err := c.s.caller(ctx)
+	if err != nil {
+		return nil, err
 	}
+	principal := sender.Principal()
+	memory := int64(candidateBytes + nameCopies*len(c.name))
+	if !c.mayWait(ctx, principal) || !c.s.acquireWatch(principal, memory) {
+		return nil, errs.Overloaded
+	}
+	defer c.s.releaseWatch(principal, memory)
+
+	// If the caller gives up, the candidate must leave at once. Later, a retry may have adopted its key.
+	callOf(ctx).cancelable = true
+	ctx, cancel := c.s.untilUnavailable(ctx)
+	defer cancel()
+	header, err := c.acquireWithLease(ctx)
+	if err != nil && ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	return header, err
 }
 
-// acquire joins the queue and waits until the candidate wins. It returns the header of the read that showed the win.
-// The key is set to value, unless value is nil. After an error, the candidate leaves the queue.
-func (c *candidate) acquire(ctx context.Context, value *string) (*pb.ResponseHeader, error) {
-	alone, err := c.join(ctx, value)
+// mayWait is like Server.mayWait, but also considers the memory that a large request holds.
+func (c *candidate) mayWait(ctx context.Context, principal string) bool {
+	large := len(c.name)+len(c.value) > freeBody/2 // A smaller request needs no reservation, even in base64.
+	if large && !c.s.limits.Memory.Requests.MayWait(principal) {
+		return false
+	}
+	return c.s.mayWait(ctx, principal)
+}
+
+// acquireWithLease is like acquire. If the caller has no lease, it grants one, and revokes it after an error. Otherwise,
+// a caller that gives up while its key is being created would stay in the queue until the lease expires.
+func (c *candidate) acquireWithLease(ctx context.Context) (header *pb.ResponseHeader, err error) {
+	ownsLease := c.lease == 0
+	c.lease, err = c.s.leaseOrDefault(ctx, c.lease)
 	if err != nil {
-		c.leave()
+		return nil, err
+	}
+	header, err = c.acquire(ctx)
+	if err == nil {
+		err = ctx.Err()
+	}
+	if err != nil && ownsLease {
+		revoke := &pb.LeaseRevokeRequest{ID: c.lease}
+		_, _ = c.s.LeaseRevoke(context.WithoutCancel(ctx), revoke) // If this fails, the lease expires.
+	}
+	return header, err
+}
+
+// acquire joins the queue and waits until the candidate wins. After an error, the candidate leaves the queue.
+func (c *candidate) acquire(ctx context.Context) (*pb.ResponseHeader, error) {
+	alone, err := c.join(ctx)
+	if err != nil {
 		return nil, err
 	}
 	if alone {
 		return c.joined, nil
 	}
 	header, err := c.wait(ctx)
-	if err != nil {
-		c.leave()
-		return nil, err
+	if err != nil && c.queued {
+		c.leave(ctx)
 	}
-	return header, nil
+	return header, err
 }
 
 // join creates the key, or adopts the one that the lease already has. It reports whether there are no other candidates.
-func (c *candidate) join(ctx context.Context, value *string) (alone bool, err error) {
-	initial := ""
-	if value != nil {
-		initial = *value
-	}
-	count := clientv3.OpGet(c.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
-	resp, err := c.client.Txn(ctx).
-		If(createdAt(c.key, 0)).
-		Then(count, clientv3.OpPut(c.key, initial, clientv3.WithLease(c.lease))).
-		Else(clientv3.OpGet(c.key)).
-		Commit()
+func (c *candidate) join(ctx context.Context) (alone bool, err error) {
+	defer c.s.releaseResults(ctx)
+	c.key = fmt.Appendf(nil, "%s/%x", c.name, c.lease)
+	all := candidatesFor(c.name)
+	count := rangeRequest(&pb.RangeRequest{Key: []byte(all.Start), RangeEnd: []byte(all.End), CountOnly: true})
+	put := putRequest(c.key, c.value, c.lease)
+	create := ifCreatedAt(c.key, 0, count, put)
+	create.Failure = []*pb.RequestOp{rangeRequest(&pb.RangeRequest{Key: c.key})}
+	resp, err := c.s.Txn(ctx, create)
 	if err != nil {
 		return false, err
 	}
@@ -103,12 +142,11 @@ func (c *candidate) join(ctx context.Context, value *string) (alone bool, err er
 		return found.Count == 0, nil
 	}
 	c.created = found.Kvs[0].CreateRevision
-	if value == nil || *value == string(found.Kvs[0].Value) {
+	if !c.setsValue || bytes.Equal(c.value, found.Kvs[0].Value) {
 		return false, nil
 	}
 	// If the key is gone by now, wait notices it.
-	update := clientv3.OpPut(c.key, *value, clientv3.WithLease(c.lease))
-	_, err = c.client.Txn(ctx).If(createdAt(c.key, c.created)).Then(update).Commit()
+	_, err = c.s.Txn(ctx, ifCreatedAt(c.key, c.created, put))
 	return false, err
 }
 
@@ -116,10 +154,8 @@ func (c *candidate) join(ctx context.Context, value *string) (alone bool, err er
 //
 // The ranges are not part of a transaction, which cannot sort more than kv.MaxTxnItems keys.
 func (c *candidate) wait(ctx context.Context) (*pb.ResponseHeader, error) {
-	findOldest := append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())
-	findPrevious := append(clientv3.WithLastCreate(), clientv3.WithKeysOnly(), clientv3.WithMaxCreateRev(c.created-1))
 	for {
-		oldest, err := c.client.Get(ctx, c.prefix, findOldest...)
+		oldest, err := c.firstKey(ctx, pb.RangeRequest_ASCEND, 0)
 		if err != nil {
 			return nil, err
 		}
@@ -127,14 +163,14 @@ func (c *candidate) wait(ctx context.Context) (*pb.ResponseHeader, error) {
 			return nil, c.errGone
 		}
 		ahead := oldest.Kvs[0]
-		if string(ahead.Key) == c.key && ahead.CreateRevision == c.created {
+		if bytes.Equal(ahead.Key, c.key) && ahead.CreateRevision == c.created {
 			return oldest.Header, nil
 		}
 		c.queued = true
 
 		// Each candidate waits for the previous one, so that a release does not wake them all. There is none if one
 		// transaction has created both this key and the oldest one. Then the lower key wins, as in Leader.
-		previous, err := c.client.Get(ctx, c.prefix, findPrevious...)
+		previous, err := c.firstKey(ctx, pb.RangeRequest_DESCEND, c.created-1)
 		if err != nil {
 			return nil, err
 		}
@@ -148,30 +184,37 @@ func (c *candidate) wait(ctx context.Context) (*pb.ResponseHeader, error) {
 	}
 }
 
+// firstKey sorts the keys of all candidates by create revision, and reads the first one without its value. It ignores
+// keys that were created after maxCreated, unless that is zero.
+func (c *candidate) firstKey(
+	ctx context.Context, order pb.RangeRequest_SortOrder, maxCreated int64,
+) (*pb.RangeResponse, error) {
+	defer c.s.releaseResults(ctx)
+	r := firstByCreation(candidatesFor(c.name), order)
+	r.KeysOnly = true
+	r.MaxCreateRevision = maxCreated
+	return c.s.Range(ctx, r)
+}
+
 // waitForChange returns when the candidate's key or the key ahead of it may have been deleted. It fails if the
 // candidate's key is already gone.
 //
 // It subscribes before it checks the two keys, so it cannot miss a deletion, and needs no history. Puts wake it too,
-// because a transaction that deletes a key and creates it again causes only a put. It does not watch through etcd's
-// client, which would copy the values of these puts.
+// because a transaction that deletes a key and creates it again causes only a put.
 func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) error {
-	sender, err := c.s.reader(ctx, kv.Prefix(c.prefix))
+	sender, err := c.s.reader(ctx, candidatesFor(c.name))
 	if err != nil {
-		return c.s.fail(ctx, err)
+		return err
 	}
-	if !c.s.access.Watches.Acquire(sender.Principal(), access.MaxWatches) {
-		return c.s.fail(ctx, errs.TooManyWatches)
-	}
-	defer c.s.access.Watches.Release(sender.Principal())
-	keys := []kv.Span{kv.SingleKey(c.key), kv.SingleKey(string(ahead.Key))}
+	keys := []kv.Span{kv.SingleKey(string(c.key)), kv.SingleKey(string(ahead.Key))}
 	watcher, _, _, err := c.s.node.Subscribe(watch.Filter{Spans: keys}, false)
 	if err != nil {
-		return c.s.fail(ctx, err)
+		return err
 	}
 	defer watcher.Close()
 
-	checkAhead := clientv3.OpTxn([]clientv3.Cmp{createdAt(string(ahead.Key), ahead.CreateRevision)}, nil, nil)
-	resp, err := c.client.Txn(ctx).If(createdAt(c.key, c.created)).Then(checkAhead).Commit()
+	checkAhead := &pb.RequestOp_RequestTxn{RequestTxn: ifCreatedAt(ahead.Key, ahead.CreateRevision)}
+	resp, err := c.s.Txn(ctx, ifCreatedAt(c.key, c.created, &pb.RequestOp{Request: checkAhead}))
 	if err != nil {
 		return err
 	}
@@ -188,22 +231,22 @@ func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) e
 	case <-watcher.Wake():
 		return nil
 	case <-allowed.Done():
-		return c.s.fail(ctx, context.Cause(allowed))
+		return context.Cause(allowed)
 	}
 }
 
 // leave deletes the key, unless it has been created again. It works even if the caller has given up.
-func (c *candidate) leave() {
-	if !c.queued {
-		return
-	}
-	ctx, cancel := context.WithTimeout(c.client.Ctx(), queueTTL*time.Second)
+//
+// Candidates that give up together can overload the member, and no client would repeat the deletion. So leave retries
+// until the request timeout. If it fails, the key remains until its lease expires or is revoked.
+func (c *candidate) leave(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.s.limits.DefaultTimeout)
 	defer cancel()
-	remove := c.client.Txn(ctx).If(createdAt(c.key, c.created)).Then(clientv3.OpDelete(c.key))
-	_, _ = remove.Commit() // If this fails, the key remains until its lease expires or is revoked.
-}
-
-// createdAt returns the condition that a key has a create revision. Zero means that the key does not exist.
-func createdAt(key string, revision int64) clientv3.Cmp {
-	return clientv3.Compare(clientv3.CreateRevision(key), "=", revision)
+	for ctx.Err() == nil {
+		_, err := c.s.Txn(ctx, ifCreatedAt(c.key, c.created, deleteRequest(c.key)))
+		if !errors.Is(err, errs.Overloaded) {
+			return
+		}
+		wait.Sleep(ctx, leaveInterval)
+	}
 }

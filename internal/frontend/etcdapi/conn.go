@@ -40,8 +40,7 @@ type rpcConn struct {
 	input   *bufio.Reader        // reads from a throttledReader
 	tls     *tls.ConnectionState // nil without TLS
 	addr    string               // the client's address
-	client  *conns.Conn          // the connection below; nil if viaClient opened this one
-	caller  context.Context      // the call for which viaClient opened this connection; its frames are then not counted
+	client  *conns.Conn          // the connection below
 	in, out conns.Frames
 	opening uint32 // the stream of the last header that gRPC has read; only the reading goroutine uses it
 	mu      struct {
@@ -59,7 +58,7 @@ type rpcConn struct {
 		workedAt   int64 // when a call last began, or a unary handler returned
 		working    int   // running unary handlers
 
-		active    int    // calls with a token that are being served
+		active    int    // calls that are being served, except those that need no token
 		slotOwner string // the principal whose slot in Server.active this connection uses while active is not zero
 	}
 }
@@ -116,9 +115,7 @@ func connOf(ctx context.Context) *rpcConn {
 // TestCallsKnowTheirStreams fails if an upgrade of gRPC breaks this.
 func (c *rpcConn) Read(p []byte) (int, error) {
 	n, err := c.input.Read(p)
-	if c.caller == nil {
-		c.in.Scan(p[:n], c.received)
-	}
+	c.in.Scan(p[:n], c.received)
 	return n, err
 }
 
@@ -143,18 +140,14 @@ func (r throttledReader) Read(p []byte) (int, error) {
 	if n >= readBuffer { // there may be more data, so let other clients continue
 		runtime.Gosched()
 	}
-	if c.caller == nil {
-		c.s.calls.received.Add(float64(n))
-	}
+	c.s.calls.received.Add(float64(n))
 	return n, err
 }
 
 func (c *rpcConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	if c.caller == nil {
-		c.out.Scan(p[:n], c.sent)
-		c.s.calls.sent.Add(float64(n))
-	}
+	c.out.Scan(p[:n], c.sent)
+	c.s.calls.sent.Add(float64(n))
 	if n >= 4<<10 { // part of a response, not only a few control frames
 		c.mu.Lock()
 		c.mu.progressAt = c.now()
@@ -299,10 +292,6 @@ var expired = func() context.Context {
 // if there is no memory for it. It must not wait, because gRPC calls it on the reading goroutine.
 func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) {
 	c := connOf(ctx)
-	if c.caller != nil {
-		return onBehalfOf{ctx, c.caller}, nil
-	}
-
 	firstValue := func(name string) []string {
 		values := i.Header[name]
 		return values[:min(len(values), 1)]

@@ -13,6 +13,7 @@
 //	watch.go    Watch; events.go builds its messages; eventcache.go encodes each event once for all watches
 //	lease.go    leases
 //	lock.go     locks and elections, built on the calls above; candidate.go waits for them; observe.go streams leaders
+//	waiter.go   limits on calls that wait for other clients
 //	cluster.go  members, status, alarms
 //	auth.go     users, roles and logins
 //	snapshot.go snapshots in etcd's format
@@ -89,6 +90,11 @@ const (
 // maxMessage returns the size in bytes above which a message is rejected before it is read.
 func (s *Server) maxMessage() int { return s.limits.MaxEtcdRequest() + messageMargin }
 
+// maxConnCalls returns the limit for concurrent calls on one gRPC connection.
+func (s *Server) maxConnCalls() int {
+	return min(cmp.Or(s.limits.Etcd.Streams, maxStreams), maxStreams)
+}
+
 // maxTxnOps returns the limit for the comparisons of a transaction, and for the operations in each branch.
 func (s *Server) maxTxnOps() int { return cmp.Or(s.limits.Etcd.TxnOps, defaultTxnOps) }
 
@@ -132,8 +138,7 @@ type Server struct {
 	replays   chan struct{} // semaphore; see watchStream.readHistory
 	waiting   access.Slots  // calls and connections that wait for memory
 	noneStuck atomic.Int64  // closeStuck does not search again before this time, in UnixNano
-	active    access.Slots  // connections with calls of tokens
-	selfCalls access.Slots  // calls that this member serves through a client of its own (see lock.go)
+	active    access.Slots  // connections with calls, except calls that need no token
 	conns     sync.Map      // the keys are the open connections, of type *rpcConn
 
 	http     *http.Server
@@ -172,7 +177,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		experimental.BufferPool(bufferPool),
 		grpc.MaxRecvMsgSize(s.maxMessage()),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		grpc.MaxConcurrentStreams(uint32(min(cmp.Or(l.Etcd.Streams, maxStreams), maxStreams))),
+		grpc.MaxConcurrentStreams(uint32(s.maxConnCalls())),
 		grpc.MaxHeaderListSize(16<<10),
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
@@ -253,13 +258,21 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serveV1 passes a request to V1. Its connection counts toward the same limit as those with etcd's calls. Otherwise, a
 // token could occupy half of the port's connections with each API.
 func (s *Server) serveV1(w http.ResponseWriter, r *http.Request) {
-	if principal, _ := s.known(callOf(r.Context())); principal != "" {
+	refuse := func() {
+		out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
+		out.end(rpctypes.ErrGRPCRequestTooManyRequests)
+	}
+	if principal, ok := s.known(callOf(r.Context())); ok {
 		if !s.active.Acquire(principal, s.limits.MaxConns) {
-			out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
-			out.end(rpctypes.ErrGRPCRequestTooManyRequests)
+			refuse()
 			return
 		}
 		defer s.active.Release(principal)
+		waits := r.URL.Path == "/v1/watch" || strings.Contains(r.Header.Get("Prefer"), "wait")
+		if waits && !s.mayWait(r.Context(), principal) {
+			refuse()
+			return
+		}
 	}
 	s.V1.ServeHTTP(w, r)
 }

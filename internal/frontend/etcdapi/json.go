@@ -154,12 +154,10 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 		callOf(j.ctx).principal = principal
 		in.from.principal = principal
 		limit = int64(j.s.maxMessage()) * 4 / 3 // base64 adds a third
-		if principal != "" {
-			if !j.s.active.Acquire(principal, j.s.limits.MaxConns) {
-				return rpctypes.ErrGRPCRequestTooManyRequests
-			}
-			defer j.s.active.Release(principal)
+		if !j.s.active.Acquire(principal, j.s.limits.MaxConns) {
+			return rpctypes.ErrGRPCRequestTooManyRequests
 		}
+		defer j.s.active.Release(principal)
 	}
 
 	defer func() { in.from.Release(in.from.principal, in.reserved) }()

@@ -3,14 +3,16 @@ package etcdapi
 import (
 	"context"
 	"errors"
-	"maps"
 	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
@@ -41,10 +43,7 @@ func TestLockService(t *testing.T) {
 	if body := <-second; !strings.Contains(body, `"key":"`) {
 		t.Error(body)
 	}
-	poll.Until(t, "no calls of its own", func() bool { return n.server.selfCalls.Used.Load() == 0 })
-	poll.Until(t, "its own connections are closed", func() bool {
-		return len(maps.Collect(n.server.conns.Range)) == 1 // the client's connection
-	})
+	poll.Until(t, "no waiting calls", func() bool { return n.server.access.Watches.Used.Load() == 0 })
 }
 
 // A lock belongs to the lease that the client names, so it is released when that lease ends.
@@ -67,10 +66,18 @@ func TestLockWithLease(t *testing.T) {
 
 // A client that gives up just as it gets the lock does not keep the lock.
 func TestLockCanceledTooLate(t *testing.T) {
-	c := serve(t).dial(t, clientv3.Config{})
-	ctx, giveUp := context.WithCancel(t.Context())
+	n := serve(t)
+	c := n.dial(t, clientv3.Config{})
+	ctx, giveUp := context.WithCancel(directCall(t))
 	defer giveUp()
-	if _, err := queue(ctx, c, 0, func(int64) (any, error) { giveUp(); return "locked", nil }); err == nil {
+	proposals := 0
+	n.propose = func() {
+		proposals++
+		if proposals == 2 { // The first one grants the lease, and the second one creates the key.
+			giveUp()
+		}
+	}
+	if _, err := n.server.Lock(ctx, &lpb.LockRequest{Name: []byte("l")}); err == nil {
 		t.Error("the call succeeded")
 	}
 	if r, err := c.Leases(t.Context()); err != nil || len(r.Leases) != 0 {
@@ -106,10 +113,11 @@ func TestElectionService(t *testing.T) {
 	if _, err := e.Leader(t.Context(), name); err == nil || !strings.Contains(err.Error(), "election: no leader") {
 		t.Error("without a leader: ", err)
 	}
-	streams, large := &n.server.limits.Memory.Streams, &epb.CampaignRequest{Name: name.Name, Value: make([]byte, 1<<20)}
-	streams.Force("", streams.Limit-2<<20)
+	large := &epb.CampaignRequest{Name: name.Name, Value: make([]byte, 1<<20)}
+	requests := &n.server.limits.Memory.Requests
+	requests.Force("", requests.Limit*7/8)
 	if _, err := e.Campaign(t.Context(), large); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
-		t.Fatal("without memory for the copies of the value: ", err)
+		t.Fatal("without memory to hold the value while waiting: ", err)
 	}
 	won, err := e.Campaign(t.Context(), &epb.CampaignRequest{Name: name.Name, Value: []byte("a")})
 	if err != nil {
@@ -136,6 +144,29 @@ func TestElectionService(t *testing.T) {
 		if value = string(r.GetKv().GetValue()); err != nil || len(value) != 1 {
 			t.Fatalf("%v, %v", r, err)
 		}
+	}
+}
+
+// Elections fail with the same codes and texts as in etcd.
+func TestElectionErrors(t *testing.T) {
+	s := serve(t).server
+	ctx := directCall(t)
+	former := &epb.LeaderKey{Key: []byte("e/1"), Rev: 1}
+	for _, x := range []struct {
+		err  error
+		want string
+	}{
+		{errorOf(s.Proclaim(ctx, &epb.ProclaimRequest{})), `"leader" field must be provided`},
+		{errorOf(s.Resign(ctx, &epb.ResignRequest{})), `"leader" field must be provided`},
+		{errorOf(s.Proclaim(ctx, &epb.ProclaimRequest{Leader: former})), concurrency.ErrElectionNotLeader.Error()},
+		{errorOf(s.Leader(ctx, &epb.LeaderRequest{})), concurrency.ErrElectionNoLeader.Error()},
+	} {
+		if !errors.Is(x.err, status.Error(codes.Unknown, x.want)) {
+			t.Errorf("got %v, want %s", x.err, x.want)
+		}
+	}
+	if _, err := s.Resign(ctx, &epb.ResignRequest{Leader: former}); err != nil {
+		t.Error("a former leader cannot resign: ", err)
 	}
 }
 

@@ -130,13 +130,13 @@ func (s *Server) principalOf(ctx context.Context, public bool) (string, error) {
 // begin starts a call. Until end is called, its connection is not closed to make room for another one.
 func (s *Server) begin(ctx context.Context, principal string) (end func(), err error) {
 	c := connOf(ctx)
-	if c == nil || c.client == nil {
+	if c == nil {
 		return func() {}, nil
 	}
 	if !c.client.Begin() {
 		return nil, errs.Stopping
 	}
-	if principal == "" {
+	if callOf(ctx).needsNoToken {
 		return c.client.End, nil
 	}
 	if !c.activate(principal) {
@@ -150,7 +150,7 @@ func (s *Server) begin(ctx context.Context, principal string) (end func(), err e
 	return end, nil
 }
 
-// activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active
+// activate counts a call. If there is no other on the connection, it reserves one of the slots for active
 // connections, and reports whether this was possible.
 func (c *rpcConn) activate(principal string) bool {
 	c.mu.Lock()

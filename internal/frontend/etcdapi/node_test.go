@@ -167,8 +167,8 @@ func (n *testNode) start(t testing.TB) {
 	n.startAs(t, n)
 }
 
-// startAs serves a node that overrides some methods of n.
-func (n *testNode) startAs(t testing.TB, node Node) {
+// startAs serves a node that overrides some methods of n, with optional changes to the limits.
+func (n *testNode) startAs(t testing.TB, node Node, changes ...func(*frontend.Limits)) {
 	t.Helper()
 	limits := frontend.Limits{
 		MaxInFlight:    1000,
@@ -176,6 +176,9 @@ func (n *testNode) startAs(t testing.TB, node Node) {
 		DefaultTimeout: 5 * time.Second,
 		MaxTimeout:     time.Minute,
 		Memory:         access.NewMemory(64 << 20),
+	}
+	for _, change := range changes {
+		change(&limits)
 	}
 	who := &access.Access{Tokens: n, Log: zap.NewNop()}
 	l, err := conns.Listen("127.0.0.1:0", "--listen-etcd", 100)

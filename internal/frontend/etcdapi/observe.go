@@ -5,58 +5,56 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/client/v3/concurrency"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
-	"pontoon/internal/frontend/access"
 )
 
-// Leader returns the current leader of an election. It does not use etcd's client, which would copy the value.
+// Leader returns the current leader of an election.
 func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
-	oldest, err := s.oldestKey(ctx, kv.Prefix(string(r.Name)+"/"))
+	oldest, err := s.oldestKey(ctx, candidatesFor(r.Name))
 	if err != nil {
 		return nil, err
 	}
 	if len(oldest.Kvs) == 0 {
-		return nil, status.Error(codes.Unknown, concurrency.ErrElectionNoLeader.Error())
+		return nil, errNobodyElected
 	}
 	return &epb.LeaderResponse{Header: oldest.Header, Kv: oldest.Kvs[0]}, nil
 }
 
 // oldestKey reads the key that was created first, if the client has the right to read all candidates.
 func (s *Server) oldestKey(ctx context.Context, candidates kv.Span) (*pb.RangeResponse, error) {
-	return s.Range(ctx, &pb.RangeRequest{
+	return s.Range(ctx, firstByCreation(candidates, pb.RangeRequest_ASCEND))
+}
+
+// firstByCreation returns a request for the first key when the candidates are sorted by create revision.
+func firstByCreation(candidates kv.Span, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
+	return &pb.RangeRequest{
 		Key:        []byte(candidates.Start),
 		RangeEnd:   []byte(candidates.End),
 		Limit:      1,
 		SortTarget: pb.RangeRequest_CREATE,
-		SortOrder:  pb.RangeRequest_ASCEND,
-	})
+		SortOrder:  order,
+	}
 }
 
 // Observe streams the leaders of an election and the values that they proclaim. A client that falls too far behind
 // skips to the current value.
-//
-// Like Leader, Observe does not use etcd's client, which would buffer a copy of every change for an
-// observer that is not reading.
 func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
 	ctx, cancel := s.untilUnavailable(out.Context())
 	defer cancel()
-	candidates := kv.Prefix(string(r.Name) + "/")
+	candidates := candidatesFor(r.Name)
 	c, err := s.reader(ctx, candidates)
 	if err != nil {
 		return err
 	}
-	if !s.access.Watches.Acquire(c.Principal(), access.MaxWatches) {
+	if !s.mayWait(ctx, c.Principal()) || !s.acquireWatch(c.Principal(), watchBytes) {
 		return errs.TooManyWatches
 	}
-	defer s.access.Watches.Release(c.Principal())
+	defer s.releaseWatch(c.Principal(), watchBytes)
 
 	ctx, stop := c.UntilRevoked(ctx, nil)
 	defer stop()

@@ -164,7 +164,7 @@ func (r *reply) Free() {
 // bufferPool allocates exactly what is needed. gRPC's own pool uses a buffer of 1 MiB for 33 KiB.
 var bufferPool mem.NopBufferPool
 
-// gRPC's codec and the clients of viaClient use the default pool, which only init may replace.
+// gRPC's codec uses the default pool, which only init may replace.
 func init() { experimental.SetDefaultBufferPool(bufferPool) }
 
 // Marshal encodes a response.

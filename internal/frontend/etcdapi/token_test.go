@@ -126,10 +126,6 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 		}
 		return err
 	}
-	elect := func(c *clientv3.Client) error {
-		_, err := epb.NewElectionClient(c.ActiveConnection()).Resign(t.Context(), &epb.ResignRequest{})
-		return err
-	}
 	watch := func(c *clientv3.Client) error {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -159,7 +155,6 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 		call func(*clientv3.Client) error
 	}{
 		{"connection", slots(&n.server.active, n.server.limits.MaxConns), get},
-		{"election", slots(&n.server.selfCalls, maxSelfCalls), elect},
 		{"memory", memory, renew},
 		{"watch", slots(&n.server.access.Watches, access.MaxWatches), watch}, // last, because the client may keep its stream
 	} {

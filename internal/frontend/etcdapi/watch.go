@@ -18,7 +18,6 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 )
 
 // A stream has any number of watches, which share a goroutine. The goroutine takes changes from the queues that are not
@@ -92,6 +91,9 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	changed, unavailable := s.node.Unavailable()
 	if unavailable != nil {
 		return refuseWatch(stream.Context(), unavailable)
+	}
+	if !s.mayWait(stream.Context(), c.Principal()) {
+		return errs.TooManyWatches
 	}
 
 	ws := s.newWatchStream(c, stream)
@@ -199,7 +201,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		err = errEmptyRange
 	case r.WatchId != 0 && ws.mu.watches[r.WatchId] != nil:
 		err = errDuplicateID
-	case !ws.acquire(w):
+	case !ws.s.acquireWatch(ws.c.Principal(), w.memory):
 		err = rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	if err != nil {
@@ -233,21 +235,6 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	ws.setReady(w)
 }
 
-// acquire reserves one of the slots for watches, and memory. It reports whether both are available.
-func (ws *watchStream) acquire(w *oneWatch) bool {
-	watches := &ws.s.access.Watches
-	memory := &ws.s.limits.Memory.Streams
-	principal := ws.c.Principal()
-	if !watches.Acquire(principal, access.MaxWatches) {
-		return false
-	}
-	if !memory.TryReserve(principal, w.memory) {
-		watches.Release(principal)
-		return false
-	}
-	return true
-}
-
 // end cancels a watch and notifies the client.
 func (ws *watchStream) end(w *oneWatch, last *pb.WatchResponse) {
 	ws.release(w)
@@ -265,8 +252,7 @@ func (ws *watchStream) release(w *oneWatch) {
 		ws.ready.watches = slices.DeleteFunc(ws.ready.watches, func(other *oneWatch) bool { return other == w })
 	}
 	ws.ready.Unlock()
-	ws.s.limits.Memory.Streams.Release(ws.c.Principal(), w.memory)
-	ws.s.access.Watches.Release(ws.c.Principal())
+	ws.s.releaseWatch(ws.c.Principal(), w.memory)
 }
 
 // releaseAll removes all watches. It first empties the queue of ready watches, which release would search each time.

@@ -146,7 +146,11 @@ func memberLimits() []limitRow {
 		{"concurrent HTTP/2 requests, except health checks", "same as connections", "429"},
 		{"concurrent HTTP/2 requests on one connection", countText(conns.MaxStreams), "the client has to wait"},
 		{"memory for HTTP/2 requests, with their headers", memory, "the request is reset"},
-		{"open watches and long polls", countText(access.MaxWatches), "429"},
+		{
+			"open watches and long polls",
+			countText(access.MaxWatches) + "; they also [leave room](decisions/limits.md#waiters) for other requests",
+			"429",
+		},
 		{"concurrent exports, undos, lists of changes and range history reads", countText(config.MaxExports), "429"},
 		{"concurrent imports in chunks", countText(maxImports) + ", at most half of `--max-in-flight`", "429"},
 		{

@@ -273,12 +273,13 @@ func TestStreamsAreBounded(t *testing.T) {
 		return resp.StatusCode
 	}
 	ctx, leave := context.WithCancel(t.Context())
-	for range 2 {
-		resp, err := client.Do(requestTo(t, "GET", addr, "/v1/watch", nil).WithContext(ctx))
-		if err != nil || resp.StatusCode != 200 {
-			t.Fatal(resp, err)
-		}
-		defer resp.Body.Close()
+	for range 2 { // Watches cannot take the last slot, but bodies that never arrive can.
+		body, unsent := io.Pipe()
+		context.AfterFunc(ctx, func() { unsent.CloseWithError(ctx.Err()) })
+		upload := requestTo(t, "PUT", addr, "/v1/kv/slow", body).WithContext(ctx)
+		before := h.Handler.(*httpAPI).bodyStreams.Used.Load()
+		go client.Do(upload)
+		poll.Until(t, "the upload to start", func() bool { return h.Handler.(*httpAPI).bodyStreams.Used.Load() > before })
 	}
 	for target, want := range map[string]int{"/v1/kv/k": 429, "/v1/watch": 429, "/livez": 200, "/readyz": 200,
 		"/v1/status": 200, "/metrics": 200} {

@@ -322,21 +322,21 @@ func TestHealthHasSlots(t *testing.T) {
 	}
 	for open := 0; open < most; {
 		c := rawhttp.Dial(t, addr)
-		c.Send("GET /v1/watch HTTP/1.1\r\nHost: h\r\n\r\n")
+		c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\nExpect: 100-continue\r\n\r\n")
 		resp, err := http.ReadResponse(c.Reader, nil)
 		switch {
 		case err != nil:
-			t.Fatalf("a watch: %v", err)
-		case resp.StatusCode == 200:
+			t.Fatalf("an upload: %v", err)
+		case resp.StatusCode == 100:
 			open++
 		case resp.StatusCode != 429: // the requests above may still get their responses
-			t.Fatalf("a watch: %s", resp.Status)
+			t.Fatalf("an upload: %s", resp.Status)
 		}
 	}
 	for range 2 * conns.HealthSlots {
 		rawhttp.Dial(t, addr)
 	}
-	health("as many watches as there are places")
+	health("as many uploads as there are slots")
 	if a := rawhttp.Exchange(t, addr, "GET", "/k", "", ""); a.Status != 429 || a.Header.Get("Retry-After") == "" {
 		t.Errorf("beyond the limit: %+v", a)
 	}

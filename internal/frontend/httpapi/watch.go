@@ -140,10 +140,25 @@ func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 	return c.api.backend.Unavailable()
 }
 
+// mayWait reports whether the request may start to wait for other clients. It checks the limits that the request already
+// counts toward; see access.MayWait.
+func (c *Call) mayWait() bool {
+	a := c.api
+	principal := c.req.Principal()
+	limit := a.limits.MaxConns
+	if !access.MayWait(a.busy.Load(), int64(limit)) || !a.active.MayWait(principal, limit) {
+		return false
+	}
+	if c.r.ProtoMajor == 1 {
+		return true
+	}
+	return access.MayWait(a.streams.Load(), int64(limit)) && a.limits.Memory.Streams.MayWait(principal)
+}
+
 // subscribe starts a watcher, which the caller must pass to unsubscribe.
 func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	slots := &c.api.access.Watches
-	if !slots.Acquire(c.req.Principal(), access.MaxWatches) {
+	if !c.mayWait() || !slots.Acquire(c.req.Principal(), access.MaxWatches) {
 		return nil, kv.History{}, nil, errs.TooManyWatches
 	}
 	w, h, view, err := c.api.backend.Subscribe(f, initial)

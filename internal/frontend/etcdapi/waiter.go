@@ -1,0 +1,46 @@
+package etcdapi
+
+import (
+	"context"
+
+	"pontoon/internal/frontend/access"
+)
+
+// mayWait reports whether a call may start to wait for other clients. It checks the limits that the call already counts
+// toward; see access.MayWait.
+func (s *Server) mayWait(ctx context.Context, principal string) bool {
+	if !s.active.MayWait(principal, s.limits.MaxConns) {
+		return false
+	}
+	c := connOf(ctx)
+	if c == nil {
+		return true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	budget := c.mu.budget
+	return budget.MayWait(budget.principal) && access.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
+}
+
+// acquireWatch reserves one of the slots for watches, and n bytes of memory. It reports whether both are available. If
+// so, the caller returns them with releaseWatch.
+func (s *Server) acquireWatch(principal string, n int64) bool {
+	memory := &s.limits.Memory.Streams
+	if !s.access.Watches.Acquire(principal, access.MaxWatches) {
+		return false
+	}
+	if !memory.TryReserve(principal, n) {
+		s.access.Watches.Release(principal)
+		return false
+	}
+	if !memory.MayWait(principal) { // The HTTP API needs the same budget for all HTTP/2 requests.
+		s.releaseWatch(principal, n)
+		return false
+	}
+	return true
+}
+
+func (s *Server) releaseWatch(principal string, n int64) {
+	s.limits.Memory.Streams.Release(principal, n)
+	s.access.Watches.Release(principal)
+}

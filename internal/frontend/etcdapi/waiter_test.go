@@ -1,0 +1,181 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/poll"
+)
+
+// waiter waits for the lock or the election "q", and returns the error that ends its wait.
+type waiter func(ctx context.Context, conn *grpc.ClientConn) error
+
+var waiterKinds = map[string]waiter{
+	"Lock": func(ctx context.Context, conn *grpc.ClientConn) error {
+		return errorOf(lpb.NewLockClient(conn).Lock(ctx, &lpb.LockRequest{Name: []byte("q")}))
+	},
+	"Observe": func(ctx context.Context, conn *grpc.ClientConn) error {
+		stream, err := epb.NewElectionClient(conn).Observe(ctx, &epb.LeaderRequest{Name: []byte("q")})
+		for err == nil {
+			_, err = stream.Recv()
+		}
+		return err
+	},
+	"Watch": func(ctx context.Context, conn *grpc.ClientConn) error {
+		stream, err := pb.NewWatchClient(conn).Watch(ctx)
+		if err != nil {
+			return err
+		}
+		create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("q/1")}}
+		_ = stream.Send(&pb.WatchRequest{RequestUnion: create}) // If the stream has ended, Recv returns the reason.
+		for err == nil {
+			_, err = stream.Recv()
+		}
+		return err
+	},
+}
+
+// However many clients wait for a lock, its holder can renew its lease and unlock, even with the same token.
+func TestWaitersLeaveRoom(t *testing.T) {
+	for _, x := range []struct {
+		name       string
+		token      bool
+		sharedConn bool
+		reduce     func(*frontend.Limits)
+	}{
+		{"connections", false, false, func(l *frontend.Limits) { l.MaxConns = 8 }},
+		{"connections of a token", true, false, func(l *frontend.Limits) { l.MaxConns = 8 }},
+		{"memory", false, true, func(l *frontend.Limits) { l.Memory.Calls.Limit = 32 * callBytes }},
+		{"memory of a token", true, true, func(l *frontend.Limits) { l.Memory.Calls.Limit = 32 * callBytes }},
+		{"calls on a connection", false, true, func(l *frontend.Limits) { l.Etcd.Streams = 8 }},
+	} {
+		for kind, wait := range waiterKinds {
+			t.Run(x.name+"/"+kind, func(t *testing.T) {
+				t.Parallel()
+				n := newTestNode()
+				n.startAs(t, n, x.reduce)
+				n.put(t, "q/1", "")
+				ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+				defer cancel()
+				if x.token {
+					n.token(t, "admin", kv.AllRights)
+					token := n.token(t, "app", kv.Rights{Grants: []kv.Grant{{Prefix: "q/", Write: true}}})
+					ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
+				}
+				holder := n.dial(t, clientv3.Config{})
+				lease, err := holder.Grant(ctx, 60)
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				ended := make(chan error, 100)
+				for waiting := 0; len(ended) == 0; waiting++ {
+					c := holder
+					if !x.sharedConn {
+						c = n.dial(t, clientv3.Config{})
+					}
+					go func() { ended <- wait(ctx, c.ActiveConnection()) }()
+					poll.Until(t, "the call to wait or fail", func() bool { return n.Hub.Len() > waiting || len(ended) > 0 })
+				}
+				if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) || n.Hub.Len() < 2 {
+					t.Fatalf("after %d waiters: %v", n.Hub.Len(), err)
+				}
+
+				if _, err := holder.KeepAliveOnce(ctx, lease.ID); err != nil {
+					t.Error("renewal: ", err)
+				}
+				unlock := &lpb.UnlockRequest{Key: []byte("q/1")}
+				if _, err := lpb.NewLockClient(holder.ActiveConnection()).Unlock(ctx, unlock); err != nil {
+					t.Error("Unlock: ", err)
+				}
+			})
+		}
+	}
+}
+
+// Watches leave memory for the HTTP/2 requests of the HTTP API.
+func TestWatchesLeaveStreamMemory(t *testing.T) {
+	s := serve(t).server
+	for s.acquireWatch("", 1<<20) {
+	}
+	if streams := &s.limits.Memory.Streams; streams.Used() != streams.Limit*7/8 {
+		t.Errorf("watches use %d of %d bytes", streams.Used(), streams.Limit)
+	}
+}
+
+// Waiters of the HTTP API cannot take the connections that those of etcd's API have left on this port.
+func TestV1WaitersLeaveRoom(t *testing.T) {
+	s := serve(t).server
+	s.V1 = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+	s.active.Used.Add(int64(s.limits.MaxConns - 1))
+	for _, x := range []struct {
+		path, prefer string
+		want         int
+	}{
+		{"/v1/watch", "", 429},
+		{"/v1/kv/k", "wait=1", 429},
+		{"/v1/kv/k", "", 200},
+	} {
+		r := httptest.NewRequest(http.MethodGet, x.path, nil)
+		r.Header.Set("Prefer", x.prefer)
+		w := httptest.NewRecorder()
+		s.ServeHTTP(w, r)
+		if w.Code != x.want {
+			t.Errorf("%+v: status %d", x, w.Code)
+		}
+	}
+}
+
+// proposeHook is a node that calls a function before each proposal, which fails only if the function does.
+type proposeHook struct {
+	*testNode
+	before func(context.Context) error
+}
+
+func (n proposeHook) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	if err := n.before(ctx); err != nil {
+		return kv.Result{}, err
+	}
+	return n.testNode.Propose(context.WithoutCancel(ctx), c)
+}
+
+// A caller that gives up stops waiting for the store. It then leaves the queue, even if the member is briefly overloaded.
+func TestCandidateLeavesOverloadedMember(t *testing.T) {
+	ctx, giveUp := context.WithCancel(directCall(t))
+	defer giveUp()
+	proposals := 0
+	n := newTestNode()
+	n.startAs(t, proposeHook{n, func(ctx context.Context) error {
+		proposals++
+		giveUp()
+		joining := proposals == 1
+		canceled := ctx.Err() != nil
+		if _, limited := ctx.Deadline(); !limited || canceled != joining {
+			t.Errorf("proposal %d: has a deadline: %v, canceled: %v", proposals, limited, canceled)
+		}
+		if proposals == 2 {
+			return errs.Overloaded
+		}
+		return nil
+	}})
+	n.put(t, "q/1", "")
+	n.grant(t, 2)
+	_, err := n.server.Lock(ctx, &lpb.LockRequest{Name: []byte("q"), Lease: 2})
+	if !errors.Is(err, context.Canceled) || proposals != 3 || n.Clone().Len() != 1 {
+		t.Errorf("got %v after %d proposals, with %d keys left", err, proposals, n.Clone().Len())
+	}
+}
