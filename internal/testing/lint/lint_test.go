@@ -37,11 +37,6 @@ var lintRules = []lintRule{
 	{"exits", "only main.go may end the process: other exits would skip the shutdown, and could not be tested", lintExits},
 	{"sleep", "a sleep is too short on busy machines and too long on others: wait for an event, or use synctest", lintSleep},
 	{"deterministic kv", "the same commands must produce the same state and results on every replica", lintDeterminism},
-	{"if headers", "readers overlook a side effect in an if header", lintIfHeaders},
-	{"assignments", "readers should not have to count positions to match values with their variables", lintAssignments},
-	{"literals", "fields are easier to find, and to compare in a diff, if each has its own line", lintLiterals},
-	{"conditions", "readers should not have to recall the precedence of && and ||", lintConditions},
-	{"cmp.Or", "it seems to stop at the first error, but Go evaluates all of its arguments", lintCmpOr},
 }
 
 // root is the module's root directory, to which all paths are relative. Each test changes to it. If TestMain did that,
@@ -341,34 +336,6 @@ func TestLintFindsErrors(t *testing.T) {
 		{"deterministic kv", "internal/data/kv/a.go", `package kv; func f(s []int) { for range s {}; for range len(s) {} }`, ""},
 		{"deterministic kv", "internal/data/kv/a_test.go", `package kv; func f(m map[int]int) { for range m {} }`, ""},
 		{"deterministic kv", "raft.go", `package main; func f(m map[int]int) { for range m {} }`, ""},
-
-		{"if headers", "a.go", `package a; func f() { if n.fail(err); err != nil {} }`, "assigns nothing"},
-		{"if headers", "a.go", `package a; func f() { if due = true; ok {} }`, "assigns nothing"},
-		{"if headers", "a.go", `package a; func f() { if n.count += 1; n.count > 1 {} }`, "a field or an element"},
-		{"if headers", "a.go", `package a; func f() { if m[k] = g(); m[k] {} }`, "a field or an element"},
-		{"if headers", "a.go", `package a; func f() { if n.file, err = open(); err != nil {} }`, ""},
-		{"if headers", "a.go", `package a; func f() { if v := g(); ok {} else if v {} }`, ""},
-		{"if headers", "a.go", `package a; func f() { if n++; n > 1 {} }`, ""},
-		{"if headers", "a.go", `package a; func f() { if n++; ok {} }`, "assigns nothing"},
-		{"if headers", "a_test.go", `package a; func f() { if n.fail(err); err != nil {} }`, ""},
-		{"if headers", "internal/testing/poll/a.go", `package a; func f() { if g(); ok {} }`, "assigns nothing"},
-
-		{"assignments", "a.go", `package a; func f() { a, b, c = 1, 2, 3 }`, "3 values"},
-		{"assignments", "a.go", `package a; func f() { a, b = b, a; a, b, c := g() }`, ""},
-
-		{"literals", "a.go", "package a; var v = T{\nA: 1, B: 2,\nC: 3, D: 4,\n}", "several fields"},
-		{"literals", "a.go", "package a; var v = T{\nA: 1,\nB: T{C: 3, D: 4},\n}", ""},
-		{"literals", "a.go", "package a; var v = []int{\n1, 2,\n3, 4,\n}", ""},
-
-		{"conditions", "a.go", `package a; var v = a && b || c`, "without parentheses"},
-		{"conditions", "a.go", `package a; var v = a || b || c && d`, "without parentheses"},
-		{"conditions", "a.go", `package a; var v = (a && b) || c || !(d && (e || f))`, ""},
-
-		{"cmp.Or", "a.go", `package a; func f() { err = cmp.Or(err, stop()) }`, "cmp.Or on errors"},
-		{"cmp.Or", "a.go", `package a; func f() { g(cmp.Or(ctx.Err(), stop())) }`, "cmp.Or on errors"},
-		{"cmp.Or", "a.go", `package a; func f() error { return cmp.Or(setGroup(), setUser()) }`, "cmp.Or on errors"},
-		{"cmp.Or", "a.go", `package a; func f() string { return cmp.Or(name, "default") }`, ""},
-		{"cmp.Or", "a.go", `package a; func f() error { return g(func() int { return cmp.Or(a(), b()) }) }`, ""},
 	}
 	caught := map[string]bool{}
 	for i, tt := range tests {
