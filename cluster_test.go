@@ -148,9 +148,6 @@ func makeCluster(t *testing.T, change func(*config.Config)) *testCluster {
 // startAll starts n members, which form a new cluster.
 func (c *testCluster) startAll(n int) {
 	c.t.Helper()
-	if n > 1 && testing.Short() {
-		c.t.Skip("with -short, only the simulation has several members")
-	}
 	for i := range n {
 		c.table = append(c.table, membership.ClusterEntry{ID: uint64(i + 1), URL: fmt.Sprintf("http://127.0.0.1:%d", 10001+i)})
 	}
@@ -628,7 +625,7 @@ func (n *testNode) mustGet(key, want string) {
 }
 
 // many returns a number of keys for which fill needs more than 100 log entries, so a small member writes two snapshots.
-func many() int { return effort.Pick(440, 440, 4000) }
+func many() int { return effort.Pick(440, 4000) }
 
 // mustHaveMany checks that the member has the last key that fill("k", many()) has written.
 func (n *testNode) mustHaveMany() {

@@ -81,7 +81,7 @@ func TestReadsReturnTheirRevision(t *testing.T) {
 func TestRacingCreators(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
 		c.leader()
-		for round := range effort.Pick(6, 6, 20) {
+		for round := range effort.Pick(6, 20) {
 			key := fmt.Sprintf("lock-%d", round)
 			var wg sync.WaitGroup
 			results := make([]kv.Result, 12)
@@ -115,7 +115,7 @@ func TestRacingCreators(t *testing.T) {
 // its client learns about it, even if the leader changes and members propose their commands again.
 func TestRacingCompactions(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		for round := range effort.Pick(6, 6, 20) {
+		for round := range effort.Pick(6, 20) {
 			l := c.leader()
 			written, err := l.store.put(c.ctx(), "k", []byte("v"))
 			must(t, err)
@@ -154,7 +154,7 @@ func TestConditionalHistories(t *testing.T) {
 		for id := range 6 {
 			clients.Go(func() { cluster.RunClient(h, id, id%2 == 0, func() cluster.Store { return up.pick().store }, stop) })
 		}
-		for round := range effort.Pick(3, 3, 6) {
+		for round := range effort.Pick(3, 6) {
 			shakeLeader(t, c, up, round)
 			n := c.any()
 			<-n.store.state.Applied.Wait(n.store.state.Applied.At() + 150)
@@ -700,7 +700,7 @@ func TestTTL(t *testing.T) {
 				}
 			})
 		}
-		for round := range effort.Pick(3, 3, 6) {
+		for round := range effort.Pick(3, 6) {
 			shakeLeader(t, c, up, round)
 		}
 		close(stop)

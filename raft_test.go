@@ -117,7 +117,6 @@ func TestCloseWhileProposing(t *testing.T) {
 }
 
 func TestCloseBeforeReplayEnds(t *testing.T) {
-	effort.SkipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries = 1 << 40 })
 		for i := range 300 {
@@ -279,7 +278,7 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *config.Config) { cfg.TickInterval = time.Hour })
 		l := c.leader()
-		for group := range effort.Pick(70, 70, 300) {
+		for group := range effort.Pick(70, 300) {
 			ctx := c.ctx()
 			var clients sync.WaitGroup
 			for i := range group%7 + 1 {
@@ -445,7 +444,6 @@ func TestLargeMessagesOfLeaderAreLost(t *testing.T) {
 
 // A single voter that writes constantly still takes snapshots and changes members, although raft always has a Ready.
 func TestBusySingleVoterIsNotBlocked(t *testing.T) {
-	effort.SkipIfShort(t)
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		stop := make(chan struct{})
@@ -527,7 +525,7 @@ func TestWritesDuringTransfers(t *testing.T) {
 				})
 			}
 		}
-		for range effort.Pick(4, 4, 10) {
+		for range effort.Pick(4, 10) {
 			l := c.leader()
 			l.transferLeadership()
 		}

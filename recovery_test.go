@@ -24,7 +24,6 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consistency"
-	"pontoon/internal/testing/effort"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -371,7 +370,6 @@ var errInjected = fmt.Errorf("%w: injected", storage.ErrDisk)
 
 // After a failed write, the raft loop ends immediately. The response to each waiting client is true.
 func TestFailingDisk(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Parallel()
 	for _, op := range []cluster.Write{cluster.SaveEntries, cluster.SaveSnapshot, cluster.Release} {
 		for _, late := range []bool{false, true} {

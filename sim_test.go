@@ -45,7 +45,7 @@ func simSeeds() uint64 {
 	if effort.Race {
 		return 10
 	}
-	return effort.Pick[uint64](10, 15, 300)
+	return effort.Pick[uint64](15, 300)
 }
 
 // simulate runs one seed.
@@ -144,7 +144,7 @@ func simCommit() string {
 
 // TestSimReplays checks that two runs of a seed have the same events.
 func TestSimReplays(t *testing.T) {
-	for seed := uint64(1); seed <= effort.Pick[uint64](1, 3, 8); seed++ {
+	for seed := uint64(1); seed <= effort.Pick[uint64](3, 8); seed++ {
 		one, two := simulate(t, seed, nil), simulate(t, seed, nil)
 		if one.Trace.Hash() != two.Trace.Hash() || one.Trace.Len() != two.Trace.Len() {
 			t.Errorf("seed %d: two runs differ: %d lines with hash %016x, %d with %016x",

@@ -32,7 +32,6 @@ import (
 )
 
 func TestSnapshotAndRestart(t *testing.T) {
-	effort.SkipIfShort(t)
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		binary := "\x00\xff\xfe/\xc3\xa9"
@@ -77,7 +76,6 @@ func TestRestartsDuringWrites(t *testing.T) {
 
 // Each snapshot contains the data at one log entry, although clients write meanwhile.
 func TestSnapshotsAreConsistent(t *testing.T) {
-	effort.SkipIfShort(t)
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		n.fill("k", 2*many())
@@ -208,7 +206,6 @@ func TestFailedSnapshotStopsMember(t *testing.T) {
 // A copy of the data directory is what a crash of the process leaves. Each copy that is taken during writes and
 // snapshots can be loaded, and has the writes that were acknowledged before.
 func TestCrashDuringWrites(t *testing.T) {
-	effort.SkipIfShort(t)
 	synctest.Test(t, func(t *testing.T) {
 		disktest.SmallSegments(t, 32<<10)
 		c := newCluster(t, 1, small)
@@ -227,7 +224,7 @@ func TestCrashDuringWrites(t *testing.T) {
 			return write()
 		}))
 		c.leader()
-		for i := range effort.Pick[int64](240, 240, 500) {
+		for i := range effort.Pick[int64](240, 500) {
 			n.mustPut(fmt.Sprintf("k%06d", i), strings.Repeat("x", 300))
 			acked.Store(i)
 		}
@@ -517,7 +514,7 @@ func TestPromisesAreSavedFirst(t *testing.T) {
 			return false
 		})
 		c.leader()
-		for round := range effort.Pick(2, 2, 3) {
+		for round := range effort.Pick(2, 3) {
 			l, f := c.leader(), c.follower()
 			c.isolate(f.id, true)
 			l.fill(fmt.Sprint(round, "-"), many())

@@ -121,7 +121,7 @@ var statusCodes = map[int][]Code{
 
 // Status returns the HTTP status for the code, or 500 if this version does not know the code.
 func (c Code) Status() int {
-	for status, codes := range statusCodes { // order: each code is in one list
+	for status, codes := range statusCodes {
 		if slices.Contains(codes, c) {
 			return status
 		}

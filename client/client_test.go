@@ -20,12 +20,10 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/secret"
-	"pontoon/internal/testing/effort"
 )
 
 // The secret file must be all that a client needs to trust the members and to authenticate.
 func TestSecretFile(t *testing.T) {
-	effort.SkipIfShort(t)
 	ours, others := secret.New(), secret.New()
 	file := func(name string, s ...secret.Secret) string {
 		path := filepath.Join(t.TempDir(), name)

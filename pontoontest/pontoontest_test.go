@@ -13,13 +13,6 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-func startsProcesses(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
-	t.Parallel()
-}
-
 // listening reports whether the port of a URL accepts connections.
 func listening(url string) bool {
 	_, address, _ := strings.Cut(url, "://")
@@ -28,7 +21,7 @@ func listening(url string) bool {
 }
 
 func TestOptions(t *testing.T) {
-	startsProcesses(t)
+	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
 	generate := Run(t, exec.Command(Binary(t), "secret"))
 	generate.Wait()
@@ -52,7 +45,7 @@ func TestOptions(t *testing.T) {
 // No member is left after a test that fails, or whose process is killed. A test that fails prints the member's log.
 // That test is this one, in a child process.
 func TestCleanup(t *testing.T) {
-	startsProcesses(t)
+	t.Parallel()
 	if ending := os.Getenv("ENDING"); ending != "" {
 		m := Start(t, WithBinary(os.Getenv("SERVER"))).Members[0]
 		m.Signal(syscall.SIGSTOP)

@@ -81,7 +81,6 @@ type tab struct {
 // needChromium skips the test if no browser is installed. If pictures were requested, the test fails instead.
 func needChromium(t *testing.T) {
 	t.Helper()
-	harness.Need(t) // skips the test with -short
 	if _, err := startChromium(); err != nil && chromium.ctx == nil && *pictureDir == "" {
 		t.Skip(err)
 	} else if err != nil {

@@ -53,7 +53,7 @@ func etcdUsageError(err error) error { return usageError("%v (see pontoon help e
 // readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one.
 func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 	s := etcdSettings{}
-	for variable, value := range etcdVariables(environ) { // order: the result is a map
+	for variable, value := range etcdVariables(environ) {
 		s[etcdFlagName(variable)] = value
 	}
 	for i := 0; i < len(args); i++ {
@@ -116,13 +116,13 @@ func readEtcdFile(path string) (etcdSettings, error) {
 
 	s := etcdSettings{}
 	inSections := etcdSettings{}
-	for name, value := range file { // order: the result is a map
+	for name, value := range file {
 		name = strings.ToLower(name) // as in etcd
 		section, isSection := value.(map[string]any)
 		if !isSection && value != nil {
 			s[name] = yamlText(value)
 		}
-		for field, value := range section { // order: the result is a map
+		for field, value := range section {
 			flag := etcdFlagInSection(name, strings.ToLower(field))
 			inSections[flag] = yamlText(value)
 

@@ -158,7 +158,7 @@ func (c *trackedConn) NetConn() net.Conn { return c.Conn }
 func (l *Listener) CloseConns() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for c := range l.mu.open { // order: irrelevant, because all are closed
+	for c := range l.mu.open {
 		_ = c.Conn.Close() // its user will close it, too
 	}
 }

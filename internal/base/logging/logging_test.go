@@ -13,8 +13,6 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
-
-	"pontoon/internal/testing/effort"
 )
 
 func newPipe(t *testing.T) (r, w *os.File) {
@@ -95,7 +93,6 @@ func TestSetMember(t *testing.T) {
 
 // A blocked log delays the end of the process for a second only.
 func TestSyncIsBounded(t *testing.T) {
-	effort.SkipIfShort(t)
 	log, _, _ := stalled(t)
 	start := time.Now()
 	if err := log.Sync(); err == nil || time.Since(start) < syncTimeout {

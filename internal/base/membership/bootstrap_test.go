@@ -129,7 +129,6 @@ func (w *world) check(served map[uint64]bool) (map[uint64]bool, bool) {
 // Test all orders in which three members can create a cluster, while at most two of their data
 // directories are lost.
 func TestBootstrapInAnyOrder(t *testing.T) {
-	effort.SkipIfShort(t)
 	for _, once := range []bool{true, false} {
 		type state struct {
 			w      world
@@ -144,7 +143,7 @@ func TestBootstrapInAnyOrder(t *testing.T) {
 			for what := range 3 {
 				for i := range 3 {
 					for j := range 3 {
-						if what > 0 && j > 0 || what == 2 && s.w.lost == effort.Pick(1, 2, 2) {
+						if what > 0 && j > 0 || what == 2 && s.w.lost == effort.Pick(2, 2) {
 							continue
 						}
 						next := s.w
@@ -193,7 +192,6 @@ func (w *world) key(served map[uint64]bool) any {
 
 // Members start with lists of different lengths, which are corrected later.
 func TestBootstrapWithDifferentLists(t *testing.T) {
-	effort.SkipIfShort(t)
 	created := map[int]int{}
 	for seed := range uint64(1000) {
 		r := rand.New(rand.NewPCG(seed, 1))

@@ -173,7 +173,6 @@ func TestRoundTrip(t *testing.T) {
 
 // A file can have more changes than the list of recent events. It is not compacted if the original is not.
 func TestLongHistory(t *testing.T) {
-	effort.SkipIfShort(t)
 	old := kv.NewClusterState()
 	for range 120_000 {
 		old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key"}}}, nil)

@@ -16,8 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"pgregory.net/rapid"
 )
 
@@ -183,7 +181,6 @@ func TestGoldenBatch(t *testing.T) {
 }
 
 func TestBatchRoundTrip(t *testing.T) {
-	effort.SkipIfShort(t)
 	for name, want := range map[string]Batch{
 		"nothing":     {},
 		"no commands": {Member: 1, Incarnation: 2, Seq: 3},
@@ -619,7 +616,6 @@ func TestResultRoundTrip(t *testing.T) {
 // Every accepted encoding must be the only one of its result, and must not be the beginning of
 // another one.
 func TestResultDamage(t *testing.T) {
-	effort.SkipIfShort(t)
 	for i, r := range goldenResults() {
 		b := encodeResult(&r)
 		for j := range b {

@@ -8,8 +8,6 @@ import (
 	"sync"
 	"testing"
 	"unsafe"
-
-	"pontoon/internal/testing/effort"
 )
 
 func TestHistoryTrimsWholeRevisions(t *testing.T) {
@@ -77,7 +75,6 @@ func TestHistorySharesMemory(t *testing.T) {
 
 // This test is for the race detector: it reads histories and clones while the state changes.
 func TestHistoryReadDuringWrites(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Run("list", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Recent: 50_000}) })
 	t.Run("archive", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Total: unlimited, Recent: 5000}) })
 	t.Run("full archive", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Total: 40_000, Recent: 5000}) })

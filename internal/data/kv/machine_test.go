@@ -500,8 +500,7 @@ func (m *machine) check(t *rapid.T) {
 	}
 }
 
-// TestMain sets the default number of checks of random tests, because each check of TestModel takes long. With -short,
-// rapid runs a fifth of them.
+// TestMain sets the default number of checks of random tests, because each check of TestModel takes long.
 func TestMain(m *testing.M) {
 	checks := "15"
 	if effort.Long {

@@ -13,7 +13,6 @@ import (
 // Memory must be within a quarter of the actual growth of the heap, whatever the state contains,
 // and the same after a restart.
 func TestMemory(t *testing.T) {
-	effort.SkipIfShort(t)
 	const n = 10_000
 	value := func(size int) []byte { return []byte(strings.Repeat("v", size)) }
 	for _, tt := range []struct {
@@ -23,7 +22,7 @@ func TestMemory(t *testing.T) {
 	}{
 		{"small entries", n, func(i int) Command { return Command{Op: OpPut, Key: fmt.Sprint("key-", i)} }},
 		{"entries", n, func(i int) Command { return Command{Op: OpPut, Key: fmt.Sprint("key-", i), Value: value(128)} }},
-		{"large entries", effort.Pick(20, 20, 100), func(i int) Command {
+		{"large entries", effort.Pick(20, 100), func(i int) Command {
 			return Command{Op: OpPut, Key: fmt.Sprint("key-", i), Value: value(300_000)}
 		}},
 		{"leases", n, func(int) Command { return Command{Op: OpGrant, TTL: time.Hour} }},

@@ -191,7 +191,7 @@ func TestFullStateHasAllParts(t *testing.T) {
 
 func TestSnapshotRoundTrip(t *testing.T) {
 	many := NewState()
-	for i := range effort.Pick(100, 1000, 5000) {
+	for i := range effort.Pick(1000, 5000) {
 		many.Apply(uint64(i+1), &Batch{Member: uint64(i%5 + 1), Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{
 			put(fmt.Sprintf("%x", fold(uint64(i), 1)), strings.Repeat("v", i%300)), del(fmt.Sprintf("%x", fold(uint64(i/2), 1))),
 		}}, nil)
@@ -291,7 +291,6 @@ func TestReadSnapshotHeaderErrors(t *testing.T) {
 
 // Errors of the reader or writer must be returned, and must not be reported as damage.
 func TestSnapshotReturnsIOErrors(t *testing.T) {
-	effort.SkipIfShort(t)
 	broken := errors.New("broken disk")
 	file := snapshot(t, []byte("header"), goldenState())
 	for n := 0; n <= len(file); n++ {
@@ -357,7 +356,7 @@ func TestSnapshotDamage(t *testing.T) {
 
 func checkSnapshotDamage(t *testing.T, file []byte) {
 	t.Logf("%d bytes", len(file))
-	step := effort.Pick(20, 5, 1)
+	step := effort.Pick(5, 1)
 	for i := rand.IntN(step); i < len(file); i += step {
 		if !expectReadErrors(t, file[:i], ErrCorrupt) {
 			t.Fatalf("truncated to %d bytes: accepted", i)
@@ -479,9 +478,8 @@ func TestReadSnapshotErrors(t *testing.T) {
 }
 
 func TestSnapshotMemory(t *testing.T) {
-	effort.SkipIfShort(t)
 	s := NewState()
-	for i := range effort.Pick(8, 8, 16) {
+	for i := range effort.Pick(8, 16) {
 		apply(t, s, put(fmt.Sprintf("k%d", i), strings.Repeat("v", 1<<20)))
 	}
 	apply(t, s, put(strings.Repeat("k", MaxKeySize), strings.Repeat("v", 1<<20)))

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-
-	"pontoon/internal/testing/effort"
 )
 
 func put(key, value string) Command { return Command{Op: OpPut, Key: key, Value: []byte(value)} }
@@ -457,7 +455,6 @@ func TestCloneIsolation(t *testing.T) {
 
 // This test is for the race detector: it reads a clone while the original changes.
 func TestCloneReadDuringWrites(t *testing.T) {
-	effort.SkipIfShort(t)
 	s := NewState()
 	for i := range 3000 {
 		s.Apply(uint64(i+1), &Batch{

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"pontoon/internal/testing/effort"
 )
 
 func opPut(key, value string) TxnOp { return TxnOp{Op: OpPut, Key: key, Value: []byte(value)} }
@@ -445,7 +443,6 @@ func TestPreconditions(t *testing.T) {
 
 // Every member validates a command, so a client must not be able to make this take quadratic time (here: minutes).
 func TestValidateManyNestedTxns(t *testing.T) {
-	effort.SkipIfShort(t)
 	var ops []TxnOp
 	for i := range 40_000 {
 		ops = append(ops, opPut(fmt.Sprint(i), ""))

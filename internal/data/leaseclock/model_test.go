@@ -84,7 +84,7 @@ func (c *cluster) check(id int64, o *owner) bool {
 // expires early, and a lease's maximum lifetime does not depend on the number of leader changes.
 func TestLeasesAgainstModel(t *testing.T) {
 	inMemory, expired := 0, 0
-	for seed := range uint64(effort.Pick(5, 10, 500)) {
+	for seed := range uint64(effort.Pick(10, 500)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := &cluster{t: t, state: kv.NewClusterState(), now: time.Unix(1000, 0), owners: map[int64]*owner{}}
 		t.Log("seed", seed)

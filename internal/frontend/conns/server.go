@@ -28,7 +28,7 @@ func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
 	return &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			fields := 0
-			for _, values := range r.Header { // order: a sum
+			for _, values := range r.Header {
 				fields += len(values)
 			}
 			conn := Of(r.Context())

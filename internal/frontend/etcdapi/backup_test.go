@@ -171,7 +171,7 @@ func (n *twoAPIs) content() (entries map[string]kv.Entry, leases map[int64]kv.Le
 // Everything that clients can write through any API can be restored from a verified backup. Numbers that they have seen
 // are not used again, although they continued to write after the backup.
 func TestRestoreAnything(t *testing.T) {
-	for seed := range effort.Pick[uint64](1, 4, 8) {
+	for seed := range effort.Pick[uint64](4, 8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			old := serveBoth(t, rand.New(rand.NewPCG(seed, 0)))
 			for range 60 {

@@ -14,7 +14,6 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/conns"
-	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -32,7 +31,6 @@ func http2Call(stream uint32, path, token string) string {
 // The memory for calls is reserved before their messages are complete. A token that uses its share gets errors, and
 // others are served.
 func TestUnfinishedCallsAreBounded(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	n.token(t, "admin", kv.AllRights)

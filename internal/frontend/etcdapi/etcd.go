@@ -230,12 +230,12 @@ func Methods() map[string]string {
 	s := New(0, nil, nil, frontend.Limits{Memory: &access.Memory{}}, Monitoring{}, zap.NewNop())
 	defer s.rpc.Stop()
 	methods := map[string]string{}
-	for service, info := range s.rpc.GetServiceInfo() { // order: the result is a map
+	for service, info := range s.rpc.GetServiceInfo() {
 		for _, m := range info.Methods {
 			methods["/"+service+"/"+m.Name] = service + "." + m.Name
 		}
 	}
-	for path, call := range s.json { // order: the result is a map
+	for path, call := range s.json {
 		methods[path] = call.method.service + "." + call.method.name
 	}
 	return methods

@@ -26,7 +26,6 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend/conns"
-	"pontoon/internal/testing/effort"
 )
 
 // keys shows a response: the keys with their values, the count, and whether there are more.
@@ -284,7 +283,6 @@ func TestTxn(t *testing.T) {
 }
 
 func TestLeases(t *testing.T) {
-	effort.SkipIfShort(t)
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
 	ctx := t.Context()
@@ -403,7 +401,6 @@ func TestErrorsAreTranslated(t *testing.T) {
 
 // Connections without calls of known clients are closed to make room for others.
 func TestIdleConnectionsMakeRoom(t *testing.T) {
-	effort.SkipIfShort(t)
 	n := serve(t)
 	n.server.limits.DefaultTimeout = time.Hour // for bodies
 	addr := strings.TrimPrefix(n.url, "http://")

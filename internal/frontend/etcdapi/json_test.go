@@ -14,7 +14,6 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"pontoon/internal/data/kv"
-	"pontoon/internal/testing/effort"
 )
 
 // b64 replaces text in backquotes by its base64 in double quotes.
@@ -160,7 +159,6 @@ func TestVersionAndHealth(t *testing.T) {
 
 // A client is identified before its body is read, and the memory for bodies is limited.
 func TestJSONBodiesAreBounded(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	bodies := &n.server.limits.Memory.Requests

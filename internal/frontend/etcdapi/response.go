@@ -265,7 +265,7 @@ func (c *rpcConn) stuckBytes(of share, anyPrincipal bool) (n int64) {
 	if counts(c.mu.budget) && handlersIdle {
 		n = c.mu.reserved
 	}
-	for s, size := range c.mu.unsent { // order: a sum
+	for s, size := range c.mu.unsent {
 		if counts(s) {
 			n += size
 		}
@@ -277,7 +277,7 @@ func (c *rpcConn) stuckBytes(of share, anyPrincipal bool) (n int64) {
 func (c *rpcConn) releaseAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for from, n := range c.mu.unsent { // order: any
+	for from, n := range c.mu.unsent {
 		from.Release(from.principal, n)
 	}
 	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)

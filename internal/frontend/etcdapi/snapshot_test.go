@@ -17,8 +17,6 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 
-	"pontoon/internal/testing/effort"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -86,7 +84,6 @@ func TestSnapshot(t *testing.T) {
 
 // A client that does not read a snapshot does not keep others from creating one.
 func TestSnapshotStuck(t *testing.T) {
-	effort.SkipIfShort(t)
 	n := serve(t)
 	for i := range 20 { // more than fits into the buffers of client and server
 		n.put(t, fmt.Sprint(i), strings.Repeat("x", 1<<20))

@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -252,7 +251,6 @@ func TestStatusOfOldState(t *testing.T) {
 // Unauthenticated clients that start calls without sending a message can occupy only a limited number of slots, and
 // none of those for clients with a token.
 func TestUnauthenticatedCallsAreBounded(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	n.put(t, "a", "1")

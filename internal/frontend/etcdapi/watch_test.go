@@ -180,7 +180,6 @@ func TestWatchFuture(t *testing.T) {
 
 // A member that is stopping sends no more changes, so it must not send progress notifications either.
 func TestNoProgressWhileStopping(t *testing.T) {
-	effort.SkipIfShort(t)
 	n := serve(t)
 	n.put(t, "a", "2", "a", "3")
 	n.Hub.Close()
@@ -281,7 +280,6 @@ func TestWatchMany(t *testing.T) {
 // A client that does not read affects only its own watches. Its queues are limited, and are freed when its connection
 // closes.
 func TestClientsThatDoNotRead(t *testing.T) {
-	effort.SkipIfShort(t)
 	n := serve(t)
 	deaf, c := n.dial(t, clientv3.Config{}), n.dial(t, clientv3.Config{})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -310,11 +308,10 @@ func TestClientsThatDoNotRead(t *testing.T) {
 
 // Large responses that clients do not read must not exhaust the memory.
 func TestLargeResponses(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
-	keys := effort.Pick(8, 8, 40)
+	keys := effort.Pick(8, 40)
 	for i := range keys {
 		n.put(t, fmt.Sprint("k", i), strings.Repeat("v", 1<<20))
 	}

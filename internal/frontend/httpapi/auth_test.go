@@ -27,7 +27,6 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
-	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -93,7 +92,6 @@ func newSecured(t *testing.T, log *zap.Logger, change ...func(*access.Access)) (
 // A client without a token gets nothing from any call, and a client with a token for a/ gets nothing of b/. Neither can
 // change anything. This applies to both paths and to HTTP/2.
 func TestEveryCallChecksRights(t *testing.T) {
-	effort.SkipIfShort(t)
 	h, b := newSecured(t, zap.NewNop())
 	addr := serveTest(t, h)
 	two := rawhttp.HTTP2Client(t)

@@ -15,8 +15,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"go.uber.org/zap"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -32,7 +30,6 @@ import (
 // until its deadline, while pages and reads in transactions are rejected. A command that has been applied always gets
 // its response, and so does every small request.
 func TestResponseBudget(t *testing.T) {
-	effort.SkipIfShort(t)
 	const size = 400 << 10
 	newAPI := func(t *testing.T) (*testAPI, func(request string) *rawhttp.Conn) {
 		l := testLimits()
@@ -124,7 +121,6 @@ func TestResponseBudget(t *testing.T) {
 // always accepted.
 func TestBodyBudget(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxInFlight, l.Memory.Requests.Limit = 2, 1<<20
 	h, _ := newReferenceAPI(t, l)
@@ -170,7 +166,6 @@ func TestBodyBudget(t *testing.T) {
 // clients are still served.
 func TestStreamsWithBodiesAreCounted(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxInFlight = 3
 	h, _ := newReferenceAPI(t, l)

@@ -14,8 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -336,7 +334,6 @@ func importLines(n int) string {
 
 func TestImportChunks(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	_, b := newReferenceAPI(t, testLimits())
 	var chunks []int
 	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
@@ -650,7 +647,6 @@ func TestImportReadDeadline(t *testing.T) {
 }
 
 func TestImportHTTP2(t *testing.T) {
-	effort.SkipIfShort(t)
 	h, _ := newReferenceAPI(t, testLimits())
 	client := rawhttp.HTTP2Client(t)
 	addr := serveTest(t, h)

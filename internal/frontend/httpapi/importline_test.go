@@ -14,8 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"go.uber.org/zap"
 	"pgregory.net/rapid"
 
@@ -172,7 +170,6 @@ func FuzzImport(f *testing.F) {
 // An import ends if it arrives too slowly, even if it does so steadily, or if it exceeds the client's timeout. The time
 // that raft takes does not count.
 func TestImportPace(t *testing.T) {
-	effort.SkipIfShort(t)
 	line := `{"key":"k","value":"` + strings.Repeat("v", 1_000) + "\"}\n"
 	for _, row := range []struct {
 		query  string

@@ -18,7 +18,6 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/testing/effort"
 )
 
 // anyJSON reads a value of any type, which only tests need. Objects may have the fields a and b.
@@ -307,7 +306,6 @@ func (w *pieceWriter) FlushError() error {
 // While a slow client reads a large value, only one piece of its text is in memory. Together, the pieces are the same
 // text as if it had been encoded at once.
 func TestLargeResponsesAreWrittenInParts(t *testing.T) {
-	effort.SkipIfShort(t)
 	for _, unit := range []string{"\x00", "x", "\xff", "\"", "ü", "日本", "a\nb"} {
 		h, b := newReferenceAPI(t, testLimits())
 		e := kv.Entry{Key: "k", Value: []byte(strings.Repeat(unit, (1<<18)/len(unit))), CreateRevision: 1, ModRevision: 1, Version: 1}

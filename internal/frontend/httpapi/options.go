@@ -224,7 +224,7 @@ func (c *Call) queryWithout(name string) string {
 // String returns the names of the query options.
 func (s optionSet) String() string {
 	var names []string
-	for name, o := range queryOptions { // order: sorted below
+	for name, o := range queryOptions {
 		if o.opt&s != 0 {
 			names = append(names, name)
 		}

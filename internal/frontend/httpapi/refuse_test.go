@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/api"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -14,7 +12,6 @@ import (
 // A body that is too large gets a 413, however its length is announced, and the client can read the response.
 func TestTooLargeGetsResponse(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxValueBytes = 1 << 20
 	addr := serveTest(t, newTestAPI(&fakeBackend{}, l))

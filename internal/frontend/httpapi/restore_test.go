@@ -10,8 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -112,7 +110,6 @@ func TestRestoreAboveFloorDiscardsHistory(t *testing.T) {
 
 // A truncated or incomplete backup is always detected.
 func TestPartialRestore(t *testing.T) {
-	effort.SkipIfShort(t)
 	file := backup(t)
 	lines := strings.SplitAfter(file, "\n")
 	parts := map[string]int{"": 0, strings.Join(lines[1:], ""): 3}

@@ -14,8 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/poll"
@@ -106,7 +104,6 @@ func (b bufferedConn) Write(p []byte) (int, error) {
 // A client that never reads is disconnected abortDelay after its queue was full or the member began to stop, and not
 // only after conns.WriteTimeout.
 func TestStalledWatchEnds(t *testing.T) {
-	effort.SkipIfShort(t)
 	for _, protocol := range []string{"HTTP/1.1", "HTTP/2"} {
 		for _, end := range []string{"overflow", "close", "lost"} {
 			t.Run(protocol+" "+end, func(t *testing.T) {
@@ -221,7 +218,6 @@ func TestStalledStreamEnds(t *testing.T) {
 
 // A stream without new data can stay open indefinitely, and a slow reader gets everything.
 func TestIdleStreamLives(t *testing.T) {
-	effort.SkipIfShort(t)
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		b.do(put("a", "x"))
@@ -370,7 +366,6 @@ func TestWatchesHoldNoSlots(t *testing.T) {
 
 // A message that is larger than any buffer is sent completely.
 func TestWatchLargeMessage(t *testing.T) {
-	effort.SkipIfShort(t)
 	_, b, addr := serveReference(t)
 	var then []kv.TxnOp
 	for i := range 100 {
@@ -387,7 +382,6 @@ func TestWatchLargeMessage(t *testing.T) {
 
 // A long replay has no watcher, whose queue would overflow, and then continues with live changes without a gap.
 func TestWatchFarReplay(t *testing.T) {
-	effort.SkipIfShort(t)
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		b.Hub.SetQueue(5, 1<<30)
@@ -431,7 +425,6 @@ func TestWatchFarReplay(t *testing.T) {
 
 // If the history is compacted during a replay, the client gets a message.
 func TestWatchReplayIsOvertaken(t *testing.T) {
-	effort.SkipIfShort(t)
 	for _, headers := range []string{"", asSSE} {
 		synctest.Test(t, func(t *testing.T) {
 			h, b := newReferenceAPI(t, testLimits())

@@ -40,7 +40,7 @@ func (c *Call) reserveStream() (release func()) {
 // streamSize returns the memory for an HTTP/2 request with its headers, in bytes.
 func streamSize(r *http.Request) int64 {
 	size := streamBytes + 2*len(r.RequestURI) // once as text, and once as decoded options
-	for name, values := range r.Header {      // order: a sum
+	for name, values := range r.Header {
 		size += len(name)
 		for _, v := range values {
 			size += len(v) + fieldBytes

@@ -11,8 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -162,7 +160,6 @@ func TestInvalidTxns(t *testing.T) {
 
 // Gets that could return more than a member can hold are rejected.
 func TestTxnReadsTooMuch(t *testing.T) {
-	effort.SkipIfShort(t)
 	h, ref := newReferenceAPI(t, testLimits())
 	addr := serveTest(t, h)
 	for i := range 5 {

@@ -10,7 +10,6 @@ import (
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
-	"pontoon/internal/testing/effort"
 )
 
 // While an append is in flight, a leader delays its own proposals and those of followers. It appends them together when
@@ -154,7 +153,6 @@ func TestPendingProposalBytesAreBounded(t *testing.T) {
 
 // The total size of the proposals that a leader accepts while nothing is committed is limited.
 func TestUncommittedBytesAreBounded(t *testing.T) {
-	effort.SkipIfShort(t)
 	n := newTestNode(t)
 	n.lead(t)
 	before := n.last()

@@ -191,7 +191,7 @@ func (q *ReadQueue) Leases(ctx []byte) []int64 { return q.inFlight[string(ctx)].
 func (q *ReadQueue) Retry(now uint64, all bool) int {
 	q.tick = now
 	var lost []*ReadBatch
-	for ctx, b := range q.inFlight { // order: sorted below
+	for ctx, b := range q.inFlight {
 		if all || now-b.requestedAt >= q.timeoutTicks {
 			delete(q.inFlight, ctx)
 			lost = append(lost, b)

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"testing"
 
-	"pontoon/internal/testing/effort"
-
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
@@ -65,7 +63,7 @@ func readRecording(t testing.TB) (all []*raftpb.Message) {
 //   - the member table stays valid, and changes only through committed changes and snapshots.
 func FuzzRecordedMessages(f *testing.F) {
 	all := readRecording(f)
-	for i := 0; i < len(all); i += effort.Pick(8, 1, 1) {
+	for i := range all {
 		f.Add([]byte{3, byte(i), 2})             // unchanged, to a follower
 		f.Add([]byte{1, 2, 4, byte(i), 2})       // in the current term, to a leader
 		f.Add([]byte{0, 11, 4, byte(i), 0, 30})  // to a candidate

@@ -14,7 +14,6 @@ import (
 
 	"pontoon/internal/base/wait"
 	"pontoon/internal/replication/storage"
-	"pontoon/internal/testing/effort"
 )
 
 // loseDirectory gives member 1 an empty data directory, and flags that list no other member.
@@ -48,7 +47,6 @@ func (c *fakeCluster) call() (stop func()) {
 
 // A first member that has lost its directory learns of its cluster from the members that call it.
 func TestFirstMemberLosesDirectory(t *testing.T) {
-	effort.SkipIfShort(t)
 	run := func(name string, test func(t *testing.T, c *fakeCluster)) {
 		c := newFakeCluster(t, 3) // It changes the global segment size, which a parallel test must not do.
 		t.Run(name, func(t *testing.T) {

@@ -314,7 +314,6 @@ func (s *site) matches(joined string, reasons map[int]string) bool {
 // If the members of two clusters with data start at the same time with the same list, only one of
 // them starts.
 func TestTwoClustersAtOnce(t *testing.T) {
-	effort.SkipIfShort(t)
 	disktest.SmallSegments(t, 1<<16)
 	s := newSite(t, 2)
 	s.do("1:1 2:2; -1 -2; 1:12 2:12")
@@ -353,7 +352,6 @@ func snapshot(t *testing.T, key string) (path string) {
 
 // Members start with --initial-data, but never form a cluster with others that have different data.
 func TestInitialData(t *testing.T) {
-	effort.SkipIfShort(t)
 	disktest.SmallSegments(t, 1<<16)
 	s := newSite(t, 2)
 	for _, other := range []string{"", snapshot(t, "b")} {

@@ -125,7 +125,7 @@ type passingSearch struct {
 	milestones []milestone
 }
 
-// runSearches runs only the first search with -short or the race detector.
+// runSearches runs only the first search with the race detector.
 func runSearches(t *testing.T, searches []passingSearch) {
 	for _, s := range abridged(searches) {
 		t.Run(s.name, func(t *testing.T) {
@@ -143,9 +143,9 @@ func runSearches(t *testing.T, searches []passingSearch) {
 	}
 }
 
-// abridged returns only the first case with -short or the race detector. The searches use a single goroutine.
+// abridged returns only the first case with the race detector. The searches use a single goroutine.
 func abridged[T any](cases []T) []T {
-	if testing.Short() || effort.Race {
+	if effort.Race {
 		return cases[:1]
 	}
 	return cases

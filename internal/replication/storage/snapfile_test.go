@@ -11,8 +11,6 @@ import (
 	"strings"
 	"testing"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
@@ -108,7 +106,6 @@ func (r *countingReader) Read(p []byte) (int, error) {
 
 // A crash at any step of the first start leaves a directory that can be used.
 func TestBootstrapInterrupted(t *testing.T) {
-	effort.SkipIfShort(t)
 	done := t.TempDir()
 	d, _ := newTestDir(t, done)
 	d.mustClose(t)

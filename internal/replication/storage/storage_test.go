@@ -14,8 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -190,7 +188,6 @@ func TestDamagedSnapshotFallsBack(t *testing.T) {
 // If a truncated log contains fewer writes than "synced" says, it is refused. Without that file, as
 // after a power loss, all entries before the cut are there.
 func TestTruncatedLog(t *testing.T) {
-	effort.SkipIfShort(t)
 	disktest.SmallSegments(t, 1<<13)
 	w := writeLog(t, 40, 20)
 	whole := disktest.Used(t, disktest.Segments(t, w.dir)[0])

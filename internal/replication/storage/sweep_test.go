@@ -304,7 +304,6 @@ func (f *fixture) damages() (all []damage) {
 // Whatever happens to a single file, a member either has the same entries, term, vote and data, or finds
 // the damage and can retire. By default, only a sample is tested.
 func TestDamageIsDetected(t *testing.T) {
-	effort.SkipIfShort(t)
 	f := newFixture(t)
 	if wrong, err := f.start(t); wrong != "" || err != nil {
 		t.Fatalf("undamaged: %s, %v", wrong, err)
@@ -315,7 +314,7 @@ func TestDamageIsDetected(t *testing.T) {
 	if !*sweepAll {
 		t.Logf("-sweep.seed=%d", seed)
 		rng := rand.New(rand.NewPCG(seed, 0))
-		all = sample(rng, all, effort.Pick(2, 2, 24))
+		all = sample(rng, all, effort.Pick(2, 24))
 	}
 	type count struct{ noticed, harmless, silent int }
 	counts := map[string]*count{}
@@ -399,7 +398,6 @@ func framesOf(segment []byte) (frames []logFrame) {
 // After a power loss, "synced" may be behind the log. Damage to the log can still be distinguished
 // from an incomplete last write, because later entries follow it.
 func TestDamageAfterPowerLoss(t *testing.T) {
-	effort.SkipIfShort(t)
 	f := newFixture(t)
 	var name string
 	for n := range f.files {
@@ -426,7 +424,7 @@ func TestDamageAfterPowerLoss(t *testing.T) {
 	}
 	tried, noticed, lost := 0, 0, 0
 	for kind, harm := range tries {
-		step := effort.Pick(128, 128, 10)
+		step := effort.Pick(128, 10)
 		for at := begin + rand.IntN(step); at < sure; at += step {
 			bad := bytes.Clone(whole)
 			if harm(bad, at); bytes.Equal(bad, whole) {

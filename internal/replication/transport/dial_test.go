@@ -21,7 +21,6 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
-	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
 
@@ -154,7 +153,6 @@ func TestResolver(t *testing.T) {
 // Streams, snapshots and requests get new connections while DNS is down.
 func TestConnectWhileDNSIsDown(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	for name, calls := range securityModes(t) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -178,7 +176,6 @@ func TestConnectWhileDNSIsDown(t *testing.T) {
 // A member follows a changed address, skips addresses that do not work, and verifies the host name, not the address.
 func TestAddressesOfHost(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	calls, dns := securityModes(t)["TLS"], newTestDNS("::1")
 	a, b := dns.newEnd(t, 1, calls[0]), dns.newEnd(t, 2, calls[1])
 	a.AddPeer(b.ID, []string{b.named()})
@@ -234,7 +231,6 @@ func TestDNSErrorsAreExplained(t *testing.T) {
 
 // While new connections fail, a member keeps those that are open, even if the peer does not respond to a message.
 func TestOpenConnectionsAreKept(t *testing.T) {
-	effort.SkipIfShort(t)
 	quick(t, &PeerTimeout, 100*time.Millisecond)
 	for name, calls := range securityModes(t) {
 		t.Run(name, func(t *testing.T) {
@@ -260,7 +256,6 @@ func TestOpenConnectionsAreKept(t *testing.T) {
 
 // Connections to a peer that is no longer trusted are closed, even if it accepts no new ones.
 func TestFormerSecretLosesConnections(t *testing.T) {
-	effort.SkipIfShort(t)
 	t.Parallel()
 	calls := securityModes(t)["TLS"]
 	a, b := connectedByName(t, newTestDNS("127.0.0.1"), calls)

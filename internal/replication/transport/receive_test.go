@@ -26,7 +26,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
-	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
 
@@ -73,7 +72,6 @@ func snapshotHead(t *testing.T, typ raftpb.MessageType) []byte {
 
 func TestRejectedRequests(t *testing.T) {
 	t.Parallel()
-	effort.SkipIfShort(t)
 	e := newEnd(t, 1)
 	const stream = "/raft/stream/msgapp/"
 	garbage := strings.Repeat("\xff\x00garbage", 100)
@@ -223,7 +221,6 @@ func TestMessagesCreateNoMetrics(t *testing.T) {
 
 // If a peer sends a byte now and then, its connection is closed, whatever it has started to send.
 func TestSlowPeers(t *testing.T) {
-	effort.SkipIfShort(t)
 	quick(t, &RequestTimeout, 100*time.Millisecond)
 	pace := MinBytesPerSecond
 	MinBytesPerSecond = 1 << 20

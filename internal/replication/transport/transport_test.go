@@ -490,7 +490,6 @@ func listenAs(t *testing.T, id *identity.Identity) (url string) {
 
 // If members cannot connect because of TLS, the log says what to do.
 func TestTLSErrorsAreExplained(t *testing.T) {
-	effort.SkipIfShort(t)
 	ours, theirs := secured(t, secret.New()), secured(t, secret.New())
 	for _, c := range []struct {
 		name     string

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"pontoon/internal/testing/effort"
 )
 
 type (
@@ -96,7 +94,6 @@ func TestCheck(t *testing.T) {
 // Random transactions take effect at some time between request and response. This is accepted. If a single one of them
 // reads its lists at two different times, it is not.
 func TestRandomHistories(t *testing.T) {
-	effort.SkipIfShort(t)
 	for seed := range uint64(20) {
 		if err := Check(randomHistory(seed, -1)); err != nil {
 			t.Errorf("seed %d: %v", seed, err)

@@ -90,7 +90,7 @@ func (h *history) checkEvents(t *timeline) {
 			deletes[op.key]++
 		}
 	}
-	for key, es := range t.keys { // order: any error is enough
+	for key, es := range t.keys {
 		n := 0
 		for _, e := range es {
 			if e.Deleted {
@@ -131,7 +131,7 @@ func (h *history) checkAnswer(op *request, t *timeline) {
 	}
 	if op.cmd == nil {
 		var want []string
-		for key := range t.keys { // order: sorted below
+		for key := range t.keys {
 			if op.span.Contains(key) && t.get(key, op.revision).ModRevision != 0 {
 				want = append(want, key)
 			}

@@ -72,7 +72,7 @@ func (w *world) checkChanges(p *process, c *fsm.Commit) {
 // checkTable checks that a snapshot has the member table of its last entry.
 func (w *world) checkTable(p *process, h *storage.SnapshotHeader) {
 	newest := uint64(0)
-	for index := range w.tables { // order: the largest is wanted
+	for index := range w.tables {
 		if index <= h.Index {
 			newest = max(newest, index)
 		}

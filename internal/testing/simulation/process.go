@@ -195,7 +195,7 @@ func (w *world) redial(p *process) {
 
 // dials reports whether the process connects to the URL of a member, which may have another ID by now.
 func (p *process) dials(o *member) bool {
-	for id := range p.peers { // order: any is enough
+	for id := range p.peers {
 		if p.member.w.owners[id] == o {
 			return true
 		}

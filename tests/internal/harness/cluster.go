@@ -34,7 +34,6 @@ type Cluster struct {
 // NewCluster reserves the addresses for a cluster of n members, which get these flags. It does not start them.
 func NewCluster(t *testing.T, n int, flags ...string) *Cluster {
 	t.Helper()
-	skipIfShort(t)
 	c := pontoontest.New(t, pontoontest.WithMembers(n+3), pontoontest.WithFlags(flags...))
 	return &Cluster{Cluster: c, T: t, Listed: n, Procs: map[int]*Process{}}
 }

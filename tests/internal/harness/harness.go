@@ -1,8 +1,7 @@
 // Package harness has what the packages in tests share. It builds on package pontoontest, and adds what only Pontoon's
 // own tests need: raw HTTP requests, members that join or fail to start, load, and networks with faults.
 //
-// These tests run the binary as operators do. They use only the flags, the APIs and the documented files. With -short,
-// a test is skipped as soon as it would start a process.
+// These tests run the binary as operators do. They use only the flags, the APIs and the documented files.
 package harness
 
 import (
@@ -27,13 +26,6 @@ import (
 func Main(m *testing.M) {
 	_ = flag.Set("test.parallel", strconv.Itoa(4*runtime.GOMAXPROCS(0))) // cannot fail for a number
 	m.Run()                                                              // parses the command line, and sets the exit code
-}
-
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("starts processes, which -short excludes")
-	}
 }
 
 // Must ends the test if err is not nil.
@@ -80,7 +72,6 @@ func Submatches(pattern, text string) (groups []string) {
 // Need skips the test unless these programs are installed.
 func Need(t *testing.T, programs ...string) {
 	t.Helper()
-	skipIfShort(t)
 	for _, name := range programs {
 		if _, err := exec.LookPath(name); err != nil {
 			t.Skipf("needs %s, which is not installed", name)

@@ -32,7 +32,6 @@ type Process struct {
 // Launch starts the pontoon binary in dir, with additional environment variables.
 func Launch(t *testing.T, dir string, env []string, args ...string) *Process {
 	t.Helper()
-	skipIfShort(t)
 	return Run(t, Command(dir, env, pontoontest.Binary(t), args...))
 }
 
