@@ -521,15 +521,29 @@ func (n *testNode) wantVerdict(want error, within time.Duration) {
 // wantStillAvailable fails if any member becomes unavailable in the next ten seconds.
 func (c *testCluster) wantStillAvailable() {
 	c.t.Helper()
-	before := map[uint64]<-chan struct{}{}
+	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
+	defer cancel()
+	var all sync.WaitGroup
 	for id, n := range c.nodes {
-		before[id], _ = n.store.Unavailable()
+		all.Go(func() {
+			if why := n.awaitUnavailable(ctx); why != nil {
+				c.t.Errorf("member %d has become unavailable: %v", id, why)
+			}
+		})
 	}
-	time.Sleep(10 * time.Second)
-	synctest.Wait()
-	for id, n := range c.nodes {
-		if changed, why := n.store.Unavailable(); why != nil || changed != before[id] {
-			c.t.Fatalf("member %d has become unavailable: %v", id, why)
+	all.Wait()
+}
+
+// awaitUnavailable returns why the member has become unavailable, or nil if ctx ends first.
+func (n *testNode) awaitUnavailable(ctx context.Context) error {
+	for {
+		changed, why := n.store.Unavailable()
+		if why != nil || ctx.Err() != nil {
+			return why
+		}
+		select {
+		case <-changed: // also closed by other changes, such as a pause of the lease clock
+		case <-ctx.Done():
 		}
 	}
 }
