@@ -307,6 +307,9 @@ func TestRemoveFollower(t *testing.T) {
 		if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil {
 			t.Fatalf("remove again: %v", err)
 		}
+		if err := l.store.RemoveMember(c.ctx(), 99, false); !errors.Is(err, errs.MemberNotFound) {
+			t.Fatalf("remove an unknown member: %v", err)
+		}
 		c.wantRemoved(f.id)
 		l.mustPut("k", "v")
 		c.agree()

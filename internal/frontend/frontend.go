@@ -45,8 +45,8 @@ type Store interface {
 	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
 	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
 	// Unavailable returns why clients should use another member, or nil, and a channel that is closed when that
-	// changes. The other methods check this themselves, but the caller must end its watches unless the client accepts
-	// stale data.
+	// may have changed. The other methods check this themselves, but the caller must end its watches unless the client
+	// accepts stale data.
 	Unavailable() (changed <-chan struct{}, why error)
 }
 
@@ -64,7 +64,7 @@ type Cluster interface {
 	Members() []api.Member
 	// AddMember returns created=false if a member with this ID and URL already exists.
 	AddMember(ctx context.Context, m api.MemberAdd) (member api.Member, created bool, err error)
-	RemoveMember(ctx context.Context, id uint64, force bool) error // a missing ID is not an error
+	RemoveMember(ctx context.Context, id uint64, force bool) error // succeeds if the member was already removed
 	UpdateMember(ctx context.Context, id uint64, peerURL string) error
 	PromoteMember(ctx context.Context, id uint64) error
 	TransferLeader(ctx context.Context, to uint64) error

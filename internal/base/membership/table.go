@@ -249,8 +249,10 @@ func (t *Table) Apply(c TableChange) (*Table, error) {
 		slices.SortFunc(next.Members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	case OpRemove:
 		switch {
-		case i < 0:
+		case t.IsRemoved(c.Member.ID): // so that a removal can be retried
 			return nil, ErrNoChange
+		case i < 0:
+			return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
 		case !t.Members[i].Learner && len(t.Voters()) == 1:
 			return nil, fmt.Errorf("%w: member %d", errs.LastVoter, c.Member.ID)
 		}

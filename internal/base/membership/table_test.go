@@ -77,9 +77,9 @@ func TestApply(t *testing.T) {
 			return m.Index(2) < 0 && slices.Equal(m.Removed, []uint64{2, 9})
 		}},
 		{"remove a learner", change(OpRemove, Member{ID: 4}), nil, func(m *Table) bool { return m.IsRemoved(4) }},
-		{"remove an unknown member", change(OpRemove, Member{ID: 77}), ErrNoChange, nil},
+		{"remove an unknown member", change(OpRemove, Member{ID: 77}), errs.MemberNotFound, nil},
 		{"remove again", change(OpRemove, Member{ID: 9}), ErrNoChange, nil},
-		{"remove id 0", change(OpRemove, Member{}), ErrNoChange, nil},
+		{"remove id 0", change(OpRemove, Member{}), errs.MemberNotFound, nil},
 
 		{"a successor is a learner, and cannot choose its predecessors",
 			replace(2, Member{ID: 5, PeerURLs: []string{testURL(2)}, Replaces: []uint64{9}}), nil, func(m *Table) bool {
