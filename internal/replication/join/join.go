@@ -47,13 +47,18 @@ type Joiner struct {
 
 	previous   map[uint64]uint64 // instance IDs from the previous round, by member ID; nil if a cluster exists
 	waitReason atomic.Value      // a string that says what this member is waiting for
+	logged     string            // the message and the reason that were logged last
 }
 
 // pollInterval is the time between two rounds of queries while a member is missing.
 const pollInterval = 100 * time.Millisecond
 
+// startGracePeriod is how long it is normal for other members not to respond, because they are still starting.
+const startGracePeriod = 10 * time.Second
+
 // Enter waits until this member is in a cluster, and returns the member table.
 func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
+	began := time.Now()
 	for {
 		table, err := j.poll(ctx)
 		permanent := errors.Is(err, storage.ErrRefused) || errors.Is(err, config.ErrUsage)
@@ -64,7 +69,8 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 			continue // all members have responded: start the second round
 		}
 		if ctx.Err() == nil { // otherwise, err only says that the queries were interrupted
-			j.setWaitReason(err.Error())
+			j.waitReason.Store(err.Error())
+			j.logWait(err, time.Since(began))
 		}
 
 		err = wait.Sleep(ctx, pollInterval)
@@ -77,10 +83,17 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 	}
 }
 
-// setWaitReason records why the member is waiting, and logs the reason if it has changed.
-func (j *Joiner) setWaitReason(why string) {
-	if before := j.waitReason.Swap(why); before != why {
-		j.Log.Info("waiting for "+j.awaited(), zap.String("error", why))
+// logWait logs what the member is waiting for and why, unless it has just logged the same. It omits the reason while
+// other members may still be starting, so that a healthy start logs no errors.
+func (j *Joiner) logWait(why error, waited time.Duration) {
+	message := "waiting for " + j.awaited()
+	reason := zap.String("error", why.Error())
+	if errors.Is(why, transport.ErrNoAnswer) && waited < startGracePeriod {
+		reason = zap.Skip()
+	}
+	if line := message + reason.String; line != j.logged {
+		j.logged = line
+		j.Log.Info(message, reason)
 	}
 }
 
@@ -230,15 +243,16 @@ func (j *Joiner) checkSameFlags(peer transport.QueryResult) error {
 // explainMissing combines the errors of the missing members. They are sorted by URL, so that the text stays the same
 // from one round to the next, and is logged only once.
 func (j *Joiner) explainMissing(missing map[string]error) error {
-	var reasons []string
-	for _, url := range slices.Sorted(maps.Keys(missing)) {
-		reasons = append(reasons, missing[url].Error())
+	urls := slices.Sorted(maps.Keys(missing))
+	err := missing[urls[0]]
+	for _, url := range urls[1:] {
+		err = fmt.Errorf("%w; %w", err, missing[url])
 	}
 	if j.MayBootstrap {
-		reasons = append(reasons, "a new cluster is created once all members in --cluster are running; "+
-			"to start without one of them, remove it from --cluster on the others")
+		return fmt.Errorf("%w; a new cluster is created once all members in --cluster are running; "+
+			"to start without one of them, remove it from --cluster on the others", err)
 	}
-	return errors.New(strings.Join(reasons, "; "))
+	return err
 }
 
 // join joins the existing cluster whose table the member at url has returned, and returns the table

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
@@ -77,6 +78,26 @@ func TestJoinErrors(t *testing.T) {
 				t.Errorf("%v: wraps %v: %v", err, end, errors.Is(err, end))
 			}
 		}
+	}
+}
+
+// A member that has not started yet becomes an error only after a while. Other problems are logged at once.
+func TestWaitIsLogged(t *testing.T) {
+	core, logs := observer.New(zap.InfoLevel)
+	j := &Joiner{Log: zap.New(core)}
+	notStarted := j.explainMissing(map[string]error{"a": transport.ErrNoAnswer, "b": transport.ErrNoAnswer})
+	j.logWait(notStarted, 0)
+	j.logWait(notStarted, time.Second)
+	j.logWait(errors.New("wrong --id"), time.Second)
+	j.logWait(notStarted, startGracePeriod)
+	j.logWait(notStarted, time.Hour)
+
+	var got []any
+	for _, entry := range logs.All() {
+		got = append(got, entry.ContextMap()["error"])
+	}
+	if want := []any{nil, "wrong --id", "no response; no response"}; !slices.Equal(got, want) {
+		t.Errorf("logged the errors %q, want %q", got, want)
 	}
 }
 
