@@ -22,7 +22,7 @@ done
 trap 'rm -f $lock' EXIT
 trap 'exit 1' HUP INT TERM
 
-[ -x pontoon ] || echo 'building pontoon: takes half a minute, or a few minutes on a busy machine'
+[ -x pontoon ] || echo 'building pontoon: the first build can take a few minutes'
 go build -o pontoon .
 rm -f $lock
 export PONTOON_LOG_FORMAT="${PONTOON_LOG_FORMAT:-console}" # people read the output of goreman

@@ -191,7 +191,7 @@ func procfile(t *testing.T) map[string][]string {
 	t.Helper()
 	procs := map[string][]string{}
 	for line := range strings.Lines(harness.ReadFile(t, "../../Procfile")) {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' || strings.HasPrefix(line, "idle: ") {
 			continue
 		}
 		name, command, ok := strings.Cut(line, ": exec ./start.sh ")
@@ -256,12 +256,12 @@ func TestReadmeNames(t *testing.T) {
 func TestProcfile(t *testing.T) {
 	procs := procfile(t)
 	if len(procs) != 3 {
-		t.Fatalf("the Procfile has %d processes, want 3", len(procs))
+		t.Fatalf("the Procfile has %d members, want 3", len(procs))
 	}
 	for i, port := range []int{12380, 22380, 32380} {
 		name := fmt.Sprintf("pontoon%d", i+1)
 		want := fmt.Sprintf("--id %d --cluster http://127.0.0.1:12379,http://127.0.0.1:22379,http://127.0.0.1:32379 "+
-			"--port %d --listen-etcd 127.0.0.1:%d", i+1, port, port+1)
+			"--port %d --listen-etcd 127.0.0.1:%d --data-dir pontoon-goreman-%[1]d", i+1, port, port+1)
 		if got := strings.Join(procs[name], " "); got != want {
 			t.Errorf("Procfile: %s has the arguments %s\nwant %s", name, got, want)
 		}

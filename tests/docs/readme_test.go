@@ -9,10 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 
 	"pontoon/pontoontest"
@@ -60,45 +58,55 @@ func readmeBlocks(t *testing.T, text string) (blocks []readmeBlock) {
 
 // readmeRun runs the commands on a page.
 type readmeRun struct {
-	t     *testing.T
-	dir   string                      // working directory
-	ports map[string]string           // ports on the page, and those that replace them
-	procs map[string]*harness.Process // by name in the Procfile, or by command line
-	where string                      // the current command with its line number, for messages
+	t       *testing.T
+	dir     string            // working directory
+	ports   map[string]string // ports on the page, and those that replace them
+	where   string            // the current command with its line number, for messages
+	goreman *terminal
+	member  *terminal // the last member that was started without goreman
 }
 
 var readmeAddress = regexp.MustCompile(`(127\.0\.0\.1:|--port )(\d+)`)
 
-func newReadmeRun(t *testing.T, text string) *readmeRun {
+// goremanPort is the default port on which goreman accepts commands.
+const goremanPort = "8555"
+
+// newReadmeRun returns a run in a directory with the Procfile, and with copies of these files of the repository.
+func newReadmeRun(t *testing.T, files ...string) *readmeRun {
 	harness.Need(t, "curl")
-	r := &readmeRun{t: t, dir: t.TempDir(), procs: map[string]*harness.Process{}, ports: map[string]string{}}
-	for _, args := range procfile(t) {
-		text += strings.Join(args, " ") + "\n"
+	r := &readmeRun{t: t, dir: t.TempDir(), ports: map[string]string{goremanPort: harness.FreePort(t)}}
+	for _, file := range files {
+		r.writeExecutable(file, harness.ReadFile(t, "../../"+file))
 	}
-	for _, m := range readmeAddress.FindAllStringSubmatch(text, -1) {
-		r.ports[m[2]] = harness.FreePort(t)
-	}
+	r.writeExecutable("Procfile", r.replacePorts(harness.ReadFile(t, "../../Procfile")))
 	return r
+}
+
+func (r *readmeRun) writeExecutable(file, text string) {
+	path := filepath.Join(r.dir, file)
+	harness.Must(r.t, os.MkdirAll(filepath.Dir(path), 0o700))
+	harness.Must(r.t, os.WriteFile(path, []byte(text), 0o700))
 }
 
 func (r *readmeRun) replacePorts(s string) string {
 	return readmeAddress.ReplaceAllStringFunc(s, func(a string) string {
 		m := readmeAddress.FindStringSubmatch(a)
+		if r.ports[m[2]] == "" {
+			r.ports[m[2]] = harness.FreePort(r.t)
+		}
 		return m[1] + r.ports[m[2]]
 	})
 }
 
-// launch starts a member with a command of the page.
-func (r *readmeRun) launch(name string, args []string) {
-	r.t.Helper()
-	if old := r.procs[name]; old != nil && old.Running() {
-		r.t.Fatalf("%s is already running", name)
-	}
-	args = strings.Fields(r.replacePorts(strings.Join(args, " ")))
-	port := args[slices.Index(args, "--port")+1]
-	p := harness.Launch(r.t, r.dir, nil, args...)
-	p.URL = "http://127.0.0.1:" + port
-	r.procs[name] = p
+// command returns a command that runs a script in a shell.
+func (r *readmeRun) command(script string) *exec.Cmd {
+	env := []string{"GOREMAN_RPC_ADDR=127.0.0.1", "GOREMAN_RPC_PORT=" + r.ports[goremanPort]}
+	return harness.Command(r.dir, env, "/bin/sh", "-c", r.replacePorts(script))
+}
+
+// client returns a client for the member that has this port on the page.
+func (r *readmeRun) client(port string) *harness.Process {
+	return &harness.Process{T: r.t, Name: "the member on port " + port, URL: r.replacePorts("http://127.0.0.1:" + port)}
 }
 
 // block runs the commands of a block until one fails.
@@ -112,26 +120,22 @@ func (r *readmeRun) block(b readmeBlock) {
 	}
 }
 
-// line runs a command. If it starts a member, line waits until the member is ready.
+// line runs a command. If it starts members, line waits until they serve clients, as the README tells its readers to.
 func (r *readmeRun) line(line string) {
 	r.t.Helper()
-	words := strings.Fields(line)
+	const started = "serves clients"
 	switch {
-	case line == "go tool goreman -exit-on-stop=false start":
-		for name, args := range procfile(r.t) {
-			r.launch(name, args)
-		}
-		for _, p := range r.procs {
-			p.WaitReady()
-		}
-		harness.Must(r.t, os.Symlink(pontoontest.Binary(r.t), filepath.Join(r.dir, "pontoon"))) // start.sh builds it
-	case words[0] == "./pontoon":
-		if _, err := os.Stat(filepath.Join(r.dir, "pontoon")); err != nil {
-			r.t.Fatalf("%s\nthe page has not built the program before: %v", r.where, err)
-		}
-		r.launch(line, words[1:])
-		r.procs[line].WaitReady()
-	case words[0] == "curl":
+	case line == "go tool goreman start":
+		r.goreman = openTerminal(r.t, r.command("exec "+line))
+		r.goreman.waitFor(started, 3)
+	case strings.HasPrefix(line, "go tool goreman run start "):
+		before := strings.Count(r.goreman.output(), started)
+		r.shell(line)
+		r.goreman.waitFor(started, before+1)
+	case strings.HasPrefix(line, "./pontoon "):
+		r.member = openTerminal(r.t, r.command("exec "+line))
+		r.member.waitFor(started, 1)
+	case strings.HasPrefix(line, "curl "), strings.HasPrefix(line, "go tool goreman run stop "):
 		command, want, _ := strings.Cut(line, "# → ")
 		if got := r.shell(command); !readmeMatches(got, want) {
 			r.t.Errorf("%s\nreturned %q", r.where, got)
@@ -144,10 +148,8 @@ func (r *readmeRun) line(line string) {
 // shell runs a command in a shell, and returns its output.
 func (r *readmeRun) shell(command string) string {
 	r.t.Helper()
-	script := fmt.Sprintf("curl() { command curl -sS --max-time 20 \"$@\"; }\n%s\n", r.replacePorts(command))
-	cmd := exec.Command("/bin/sh", "-c", script)
-	cmd.Dir = r.dir
-	out, err := cmd.CombinedOutput()
+	const curl = `curl() { command curl -sS --max-time 20 "$@"; }`
+	out, err := r.command(curl + "\n" + command).CombinedOutput()
 	if err != nil {
 		r.t.Errorf("%s\n%v: %s", r.where, err, out)
 	}
@@ -166,11 +168,14 @@ func readmeMatches(got, want string) bool {
 // readmeKey matches the maximum length of a key in docs/limits.gen.md.
 var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 
+// This test uses the prebuilt binary. TestRaftexampleHabits covers the build in start.sh.
 func TestReadmeCommands(t *testing.T) {
 	t.Parallel()
-	page := harness.ReadFile(t, "../../README.md")
-	r := newReadmeRun(t, page)
-	for _, b := range readmeBlocks(t, page) {
+	r := newReadmeRun(t, "go.mod", "go.sum")
+	for _, name := range []string{"start.sh", "pontoon"} {
+		harness.Must(t, os.Symlink(pontoontest.Binary(t), filepath.Join(r.dir, name)))
+	}
+	for _, b := range readmeBlocks(t, harness.ReadFile(t, "../../README.md")) {
 		if b.notRun != "" {
 			t.Logf("README.md:%d is not run: %s", b.line, b.notRun)
 			continue
@@ -180,19 +185,58 @@ func TestReadmeCommands(t *testing.T) {
 			return // the rest would only fail, too
 		}
 	}
-	r.procs["pontoon3"].WantExit(0)
-	r.procs["pontoon3"].WantLog("removed from the cluster")
+	r.goreman.waitFor("removed from the cluster", 1)
+	r.goreman.waitFor("Terminating pontoon3", 1)
 
 	limit := readmeKey.FindStringSubmatch(harness.ReadFile(t, "../../docs/limits.gen.md"))[1]
 	longest, err := strconv.Atoi(strings.ReplaceAll(limit, ",", ""))
 	harness.Must(t, err)
-	r.procs["pontoon1"].Put(strings.Repeat("k", longest), "hello")
-	r.procs["pontoon1"].Want(http.StatusRequestURITooLong, http.MethodPut, "/"+strings.Repeat("k", longest+1), "hello")
+	r.client("12380").Put(strings.Repeat("k", longest), "hello")
+	r.client("12380").Want(http.StatusRequestURITooLong, http.MethodPut, "/"+strings.Repeat("k", longest+1), "hello")
 
-	for _, p := range r.procs {
-		if p.Running() {
-			p.Signal(syscall.SIGINT)
-			p.WantExit(0)
-		}
+	r.member.pressCtrlC()
+	r.goreman.pressCtrlC()
+}
+
+// alarming matches a log line that a new user would take for a problem.
+var alarming = regexp.MustCompile(`(?i).*(error|warn|fail|refused|could not|cannot).*`)
+
+// The steps that users of raftexample know work in a fresh copy of the repository. This test is not parallel, because
+// it compiles the server.
+func TestRaftexampleHabits(t *testing.T) {
+	r := newReadmeRun(t, strings.Fields(harness.RunTool(t, "git", "-C", "../..", "ls-files"))...)
+	r.shell("go build -o pontoon .")
+	r.line("./pontoon --id 1 --cluster http://127.0.0.1:12379 --port 12380")
+	r.client("12380").Put("my-key", "alone")
+	r.member.pressCtrlC()
+
+	r.shell("rm pontoon") // goreman needs no separate build
+	r.line("go tool goreman start")
+	r.client("12380").Want(http.StatusNotFound, http.MethodGet, "/my-key", "")
+	for _, line := range alarming.FindAllString(r.member.output()+r.goreman.output(), -1) {
+		t.Errorf("a healthy first start logs: %s", line)
 	}
+
+	ports := []string{"12380", "22380", "32380"}
+	for i, port := range ports {
+		name := fmt.Sprint("pontoon", i+1)
+		r.line("go tool goreman run stop " + name)
+		if _, err := r.client(port).TryStatus(); err == nil {
+			t.Fatalf("%s is still running", name)
+		}
+		r.client(ports[(i+1)%3]).Put("my-key", "without "+name)
+		r.line("go tool goreman run start " + name)
+		r.client(port).Get("my-key", "without "+name)
+	}
+
+	r.line("curl -L http://127.0.0.1:12380/4 -XPOST -d http://127.0.0.1:42379")
+	r.line("./pontoon --id 4 --port 42380 --join " +
+		"--cluster http://127.0.0.1:12379,http://127.0.0.1:22379,http://127.0.0.1:32379,http://127.0.0.1:42379")
+	r.line("curl -L http://127.0.0.1:12380/3 -XDELETE")
+	r.goreman.waitFor("Terminating pontoon3", 2)
+	r.client("12380").Put("my-key", "with member 4")
+	r.client("42380").Get("my-key", "with member 4")
+
+	r.goreman.pressCtrlC()
+	r.member.pressCtrlC()
 }
