@@ -11,7 +11,6 @@ import (
 
 	"pontoon/internal/testing/effort"
 
-	"github.com/tidwall/btree"
 	"pgregory.net/rapid"
 )
 
@@ -258,7 +257,7 @@ func (m *machine) drawBranch(t *rapid.T, each bool, depth int) (ops []TxnOp) {
 		}
 		// Skip operations that would make the branch invalid.
 		more := append(slices.Clone(ops), o)
-		if _, err := checkPuts(more, new(btree.Set[string])); each || err == nil {
+		if _, err := checkPuts(more, map[string]bool{}); each || err == nil {
 			ops = more
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/tidwall/btree"
 )
 
 // record is the encoding of an entry in the state and in snapshots, as one immutable string. So an
@@ -117,15 +116,10 @@ func fold(digest uint64, numbers ...uint64) uint64 {
 
 // records are the entries of a state, sorted by key. A clone takes constant time: both share tree
 // nodes until one of them writes to those.
-type records struct{ *btree.BTreeG[record] }
+type records struct{ sortedSet[record] }
 
 func newRecords() records {
-	return records{newTree(func(a, b record) bool { return a.key() < b.key() })}
-}
-
-// newTree returns a tree without a lock of its own, because the callers of State have one.
-func newTree[T any](less func(a, b T) bool) *btree.BTreeG[T] {
-	return btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})
+	return records{newSortedSet(func(a, b record) bool { return a.key() < b.key() })}
 }
 
 // pivot returns a record without a value, with which the tree can look up a key.

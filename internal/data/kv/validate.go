@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/tidwall/btree"
 )
 
 // maxMillis limits times in milliseconds, so that adding a TTL cannot overflow.
@@ -249,7 +247,7 @@ func (t *Txn) validate() error {
 			}
 		}
 		if !t.SeparateRevisions && len(branch) > 1 {
-			if _, err := checkPuts(branch, new(btree.Set[string])); err != nil {
+			if _, err := checkPuts(branch, map[string]bool{}); err != nil {
 				return err
 			}
 		}
@@ -319,27 +317,30 @@ func (o *TxnOp) validate() error {
 //
 // put has the keys that earlier operations may have put. checkPuts adds the keys that the branch may put to this set,
 // and returns them.
-func checkPuts(ops []TxnOp, put *btree.Set[string]) (added []string, err error) {
+func checkPuts(ops []TxnOp, put map[string]bool) (added []string, err error) {
 	for i := range ops {
 		o := &ops[i]
 		switch o.Op {
 		case OpPut:
-			if put.Contains(o.Key) {
+			if put[o.Key] {
 				return nil, fmt.Errorf("operation %d: key %q is put twice", i, o.Key)
 			}
-			put.Insert(o.Key)
+			put[o.Key] = true
 			added = append(added, o.Key)
 		case OpTxn: // only one of its branches will be executed
-			then, err := checkPuts(o.Txn.Then, put.Copy())
+			then, err := checkPuts(o.Txn.Then, put)
 			if err != nil {
 				return nil, err
+			}
+			for _, key := range then {
+				delete(put, key)
 			}
 			otherwise, err := checkPuts(o.Txn.Else, put)
 			if err != nil {
 				return nil, err
 			}
 			for _, key := range then {
-				put.Insert(key)
+				put[key] = true
 			}
 			added = append(added, then...)
 			added = append(added, otherwise...)

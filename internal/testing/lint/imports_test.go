@@ -2,9 +2,11 @@ package lint
 
 import (
 	"go/ast"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
+	"testing"
 )
 
 const (
@@ -82,5 +84,20 @@ func lintRawNode(p *lintPackage, report lintReport) {
 		f.mentions("go.etcd.io/raft/v3", []string{"NewRawNode", "StartNode", "RestartNode"}, func(sel *ast.SelectorExpr) {
 			report(sel.Pos(), "raft.%s outside raft.go", sel.Sel.Name)
 		})
+	}
+}
+
+// A package that uses kv.State does not compile its own copy of the B-trees.
+func TestTreesAreCompiledOnce(t *testing.T) {
+	t.Chdir(root)
+	for dir, want := range map[string]bool{kvDir: true, "internal/data/replica": false} {
+		archive, err := exec.Command("go", "list", "-export", "-f", "{{.Export}}", "./"+dir).Output()
+		if err != nil {
+			t.Fatal(err)
+		}
+		compiled := read(t, strings.TrimSpace(string(archive)))
+		if got := strings.Contains(compiled, "tidwall/btree.(*"); got != want {
+			t.Errorf("%s contains B-tree methods: %v, want %v; see %s/trees.go", dir, got, want, kvDir)
+		}
 	}
 }
