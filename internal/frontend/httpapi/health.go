@@ -9,7 +9,6 @@ import (
 	"net/http/pprof"
 	"sync"
 
-	"github.com/felixge/httpsnoop"
 	"go.uber.org/zap"
 
 	"pontoon/api"
@@ -51,8 +50,21 @@ func (c *Call) getConsole() error { return c.delegate(c.api.console) }
 
 // delegate lets another handler write the whole response.
 func (c *Call) delegate(h http.Handler) error {
-	c.status = httpsnoop.CaptureMetrics(h, c.w, c.r).Code
+	recorder := &statusRecorder{ResponseWriter: c.w, status: http.StatusOK}
+	h.ServeHTTP(recorder, c.r)
+	c.status = recorder.status
 	return nil
+}
+
+// statusRecorder records the status of a response.
+type statusRecorder struct {
+	http.ResponseWriter
+	status int
+}
+
+func (r *statusRecorder) WriteHeader(status int) {
+	r.status = status
+	r.ResponseWriter.WriteHeader(status)
 }
 
 func (c *Call) getLive() error  { return c.writeChecks(c.api.backend.Live) }
