@@ -69,7 +69,7 @@ func TestRunbook(t *testing.T) {
 	s.run("pontoon restore")
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 	s.do(`etcdctl --endpoints https://10.0.0.3:2379 --cacert ca.pem --user root:$(pontoon token) get --prefix from/ ` +
-		`--print-value-only # → snapshot…mirror`)
+		`--print-value-only # → snapshot`)
 }
 
 // migrateFromEtcd follows docs/move-from-etcd.md. The etcd has no TLS.
@@ -82,13 +82,9 @@ func (s *machines) migrateFromEtcd() {
 	s.do("etcdctl --endpoints " + url + " --dial-timeout 1m --command-timeout 1m put from/etcd snapshot")
 	s.run("go build", "cat > pontoon.env", "PONTOON_INITIAL_DATA")
 	s.install(1, 2, 3)
-	s.do(strings.TrimSpace(certificates.ReplaceAllString(s.block("--from-ca"), url)) + " > mirror.log 2>&1 & mirror=$!")
 	s.do(certificates.ReplaceAllString(s.block("snapshot save etcd.db"), url))
 	s.start(1, 2, 3)
 	s.WaitReady(1, 2, 3)
-	s.do("etcdctl --endpoints " + url + " put from/later mirror")
-	poll.Until(s.T, "the mirror", func() bool { return strings.Contains(s.operator.run("cat mirror.log"), " 0 behind") })
-	s.do("kill $mirror; wait $mirror; cat mirror.log # → …both clusters have the same 2 keys…")
 	s.do("sed -i /^PONTOON_INITIAL_DATA=/d pontoon.env")
 	s.changeSettings()
 }

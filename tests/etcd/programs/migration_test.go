@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -23,7 +21,6 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
-	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -32,81 +29,36 @@ import (
 // side is the source or the target of a migration.
 type side struct {
 	store
-	credentials []string              // flags of pontoon mirror, without --from or --to
-	anonymous   bool                  // it has no users or tokens
-	startFrom   func(snapshot string) // starts all members
-	restart     func(i int)           // kills a member and starts it again
+	anonymous bool                  // it has no users or tokens
+	startFrom func(snapshot string) // starts all members
 }
 
 func (e *etcdCluster) side() side {
 	return side{
-		store: e.store(), credentials: []string{"-cert=" + e.pair}, anonymous: true,
-		startFrom: func(snapshot string) { e.restore(snapshot); e.start() },
-		restart:   func(i int) { e.killMember(i); e.startMember(i) },
+		store:     e.store(),
+		anonymous: true,
+		startFrom: func(snapshot string) {
+			e.restore(snapshot)
+			e.start()
+		},
 	}
 }
 
 func (c *cluster) side() side {
 	return side{
-		store: c.store("root"), credentials: []string{"-secret-file=" + c.secret},
+		store:     c.store("root"),
 		startFrom: func(snapshot string) { c.start("--initial-data", snapshot) },
-		restart:   func(i int) { c.members[i].Kill(); c.startMember(i) },
 	}
 }
 
-// mirror is a pontoon mirror process.
-type mirror struct {
-	*workspace
-	cmd *exec.Cmd
-}
-
-func (w *workspace) startMirror(from, to side) mirror {
-	w.Helper()
-	args := []string{"mirror"}
-	if to.anonymous && !from.anonymous {
-		args = append(args, "--allow-anonymous")
-	}
-	for flag, s := range map[string]side{"--from": from, "--to": to} {
-		for _, rest := range append([]string{"=" + s.endpoints(), "-ca=" + s.ca}, s.credentials...) {
-			args = append(args, flag+rest)
-		}
-	}
-	return mirror{w, w.spawn(exec.Command(pontoontest.Binary(w), args...))}
-}
-
-// waitForOutput waits until the mirror has printed a text. The test fails if it prints an error instead.
-func (m mirror) waitForOutput(text string) {
-	m.Helper()
-	m.waitFor("pontoon mirror to print "+text, func() bool {
-		out, err := os.ReadFile(m.cmd.Stdout.(*os.File).Name())
-		m.must(err)
-		found := strings.Contains(string(out), text)
-		if !found && strings.Contains(string(out), "pontoon: ") {
-			m.Fatalf("pontoon mirror did not print %q:\n%s", text, out)
-		}
-		return found
-	})
-}
-
-// finish presses Ctrl-C, and waits until the mirror has succeeded.
-func (m mirror) finish() {
-	m.Helper()
-	m.must(m.cmd.Process.Signal(os.Interrupt))
-	m.waitForOutput("both clusters have the same")
-	m.must(m.cmd.Wait())
-}
-
-// beginMigration starts the mirror and the target, and waits until changes are being copied.
-func (w *workspace) beginMigration(from, to side) mirror {
+// migrate starts the target from a snapshot of the source, whose writers must have stopped.
+func (w *workspace) migrate(from, to side) {
 	w.Helper()
 	if !from.anonymous { // etcd will require authentication too, so it needs the user of the client certificate
 		w.etcdctl(from.store, "user", "add", "root", "--no-password")
 		w.etcdctl(from.store, "user", "grant-role", "root", "root")
 	}
-	m := w.startMirror(from, to)
 	to.startFrom(w.saveSnapshot(from.store))
-	m.waitForOutput("behind the source")
-	return m
 }
 
 func (w *workspace) saveSnapshot(s store) string {
@@ -148,14 +100,13 @@ func TestMigrateKubernetes(t *testing.T) {
 	}
 
 	for _, to := range []side{w.newPontoon().side(), w.newEtcd(3).side()} {
-		m := w.beginMigration(from, to)
 		works(8)
 		stopped := time.Now()
 		end(server, syscall.SIGKILL)
-		m.finish()
-		finished := time.Since(stopped)
-		server, from = k.serve(to.store), to
-		t.Logf("writes paused for %v, of which the mirror took %v", time.Since(stopped), finished)
+		w.migrate(from, to)
+		server = k.serve(to.store)
+		t.Logf("writes paused for %v", time.Since(stopped))
+		from = to
 		works(4)
 	}
 }
@@ -206,7 +157,7 @@ func (k *kubernetes) sendCounter(ctx context.Context, method string, c counter) 
 	return got, err == nil && resp.StatusCode == http.StatusOK
 }
 
-// Data of all kinds moves to Pontoon and back, while the mirror and members of both clusters are killed.
+// Data of all kinds moves to Pontoon and back, in snapshots that are saved during a compaction.
 func TestMigrateData(t *testing.T) {
 	w := newWorkspace(t)
 	first := w.newEtcd(3)
@@ -214,57 +165,20 @@ func TestMigrateData(t *testing.T) {
 	from := first.side()
 	w.etcdctl(from.store, "user", "add", "root:secret")
 	w.etcdctl(from.store, "auth", "enable")
-	from.credentials = append(from.credentials, "-user=root:wrong")
-	pontoon := w.newPontoon().side()
-	w.startMirror(from, pontoon).waitForOutput("use credentials")
-	from.credentials = append(from.credentials, "-user=root:secret")
 
-	for _, to := range []side{pontoon, w.newEtcd(3).side()} {
+	for _, to := range []side{w.newPontoon().side(), w.newEtcd(3).side()} {
 		source := w.connect(from.store)
 		source.changeEverything()
-		m := w.startMirror(from, to)
 		to.startFrom(source.snapshotDuringCompaction())
 		target := w.connect(to.store)
-		start := target.revision()
-		source.changeEverything()
-
-		end(m.cmd, syscall.SIGKILL)
-		source.putMany("backlog/", 5_000)
-		m = w.startMirror(from, to)
-		m.waitForOutput("the target has the same")
-		began, behind := time.Now(), source.revision()-target.revision()
-		w.waitFor("the target to catch up", func() bool { return target.revision() == source.revision() })
-		t.Logf("caught up at %.0f revisions/s", float64(behind)/time.Since(began).Seconds())
-
-		for i := range 3 {
-			source.putMany("faults/", 500)
-			to.restart(i)
-			from.restart(i)
+		if got, want := target.revision(), source.revision(); got != want {
+			t.Fatalf("the target is at revision %d, want %d", got, want)
 		}
-		source.outliveShortLease()
-		m.finish()
-		// The mirror compacts etcd if a restart has left a request unanswered.
-		first := <-target.api.Watch(t.Context(), "", clientv3.WithFromKey(), clientv3.WithRev(start+1))
-		start = max(start, first.CompactRevision)
-		if want, got := source.content(start), target.content(start); !slices.Equal(got, want) {
-			t.Fatalf("the %d keys, changes and leases of the target differ from the %d of the source", len(got), len(want))
+		if got, want := target.content(), source.content(); !slices.Equal(got, want) {
+			t.Fatalf("the keys and leases of the target are\n%q\nwant\n%q", got, want)
 		}
 		from = to
 	}
-}
-
-// If the mirror is started too late, a lease ends in the target. Both clusters can still have the same revision.
-func TestMigrateTooLate(t *testing.T) {
-	w := newWorkspace(t)
-	first, to := w.newEtcd(1), w.newPontoon().side()
-	first.start()
-	source := w.connect(first.store())
-	source.do(clientv3.OpPut("lock", "", clientv3.WithLease(source.keepLease(t.Context(), 4))))
-	to.startFrom(w.saveSnapshot(first.store()))
-	source.do(clientv3.OpPut("other", ""))
-	target := w.connect(to.store)
-	w.waitFor("the lease to end", func() bool { return target.revision() == source.revision() })
-	w.startMirror(first.side(), to).waitForOutput(`key "lock" exists only in the source`)
 }
 
 // etcdClient is a client whose errors fail the test.
@@ -290,12 +204,10 @@ func (c etcdClient) do(op clientv3.Op) clientv3.OpResponse {
 
 func (c etcdClient) revision() int64 { return c.do(clientv3.OpGet("a")).Get().Header.Revision }
 
-// keepLease creates a lease, and renews it until ctx ends.
-func (c etcdClient) keepLease(ctx context.Context, ttl int64) clientv3.LeaseID {
+// grant creates a lease with a TTL in seconds.
+func (c etcdClient) grant(ttl int64) clientv3.LeaseID {
 	c.Helper()
-	lease, err := c.api.Grant(ctx, ttl)
-	c.must(err)
-	_, err = c.api.KeepAlive(ctx, lease.ID)
+	lease, err := c.api.Grant(c.Context(), ttl)
 	c.must(err)
 	return lease.ID
 }
@@ -316,8 +228,8 @@ func (c etcdClient) putMany(prefix string, n int, options ...clientv3.OpOption) 
 
 func (c etcdClient) changeEverything() {
 	c.Helper()
-	ended, remains := c.keepLease(c.Context(), 1_000), c.keepLease(c.Context(), 2_000)
-	c.keepLease(c.Context(), 3_000) // without keys
+	ended, remains := c.grant(1_000), c.grant(2_000)
+	c.grant(3_000) // without keys
 	for i := range 3 {
 		c.do(clientv3.OpPut(fmt.Sprint("large", i), strings.Repeat("x", 3<<19-200), clientv3.WithLease(remains)))
 	}
@@ -348,34 +260,12 @@ func (c etcdClient) snapshotDuringCompaction() (file string) {
 	return c.file("snapshot.db", string(data))
 }
 
-// outliveShortLease lets a key expire while another one with a shorter TTL is renewed, but only in this cluster.
-func (c etcdClient) outliveShortLease() {
-	c.Helper()
-	short := c.keepLease(c.Context(), 3)
-	long, err := c.api.Grant(c.Context(), 5)
-	c.must(err)
-	c.do(clientv3.OpPut("renewed", "", clientv3.WithLease(short)))
-	c.do(clientv3.OpPut("expires", "", clientv3.WithLease(long.ID)))
-	c.waitFor("a key to expire", func() bool { return c.do(clientv3.OpGet("expires")).Get().Count == 0 })
-	_, err = c.api.Revoke(c.Context(), short)
-	c.must(err)
-}
-
-// content describes all keys, all leases, and all changes after a revision.
-func (c etcdClient) content(after int64) (all []string) {
+// content describes all keys and all leases.
+func (c etcdClient) content() (all []string) {
 	c.Helper()
 	keys := c.do(clientv3.OpGet("", clientv3.WithFromKey())).Get()
 	for _, e := range keys.Kvs {
 		all = append(all, fmt.Sprint(e.Key, sha256.Sum256(e.Value), e.CreateRevision, e.ModRevision, e.Version, e.Lease))
-	}
-	changes := c.api.Watch(c.Context(), "", clientv3.WithFromKey(), clientv3.WithRev(after+1))
-	for after < keys.Header.Revision {
-		resp := <-changes
-		c.must(resp.Err())
-		for _, e := range resp.Events {
-			after = e.Kv.ModRevision
-			all = append(all, fmt.Sprint(after, e.Type, e.Kv.Key, sha256.Sum256(e.Kv.Value)))
-		}
 	}
 	leases, err := c.api.Leases(c.Context())
 	c.must(err)

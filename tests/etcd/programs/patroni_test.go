@@ -130,12 +130,11 @@ func TestPatroniMigration(t *testing.T) {
 	primary := p.primary(3)
 	pid, config := p.postgresPID(primary), filepath.Join(p.dir, "patroni0", "config.yml")
 	for _, to := range []side{p.newPontoon().side(), p.newEtcd(3).side()} {
-		m := p.beginMigration(from, to)
 		p.output(exec.Command("patronictl", "-c", config, "pause", "--wait"))
 		for _, cmd := range p.running {
 			end(cmd, syscall.SIGTERM)
 		}
-		m.finish()
+		p.migrate(from, to)
 		if to.anonymous { // etcd's JSON API does not authenticate clients by their certificates
 			p.etcdctl(to.store, "auth", "disable")
 		}

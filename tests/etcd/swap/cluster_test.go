@@ -222,6 +222,17 @@ func (c *cluster) promote(m *member) {
 	m.waitReady()
 }
 
+// remove removes a member through the first of the others.
+func (c *cluster) remove(m *member) {
+	c.Helper()
+	c.members = slices.DeleteFunc(c.members, func(other *member) bool { return other == m })
+	id := c.idOf(m)
+	c.retry("remove "+m.name, func(ctx context.Context) error {
+		_, err := c.members[0].client.MemberRemove(ctx, id)
+		return err
+	})
+}
+
 // idOf looks a member up in the first member's list.
 func (c *cluster) idOf(m *member) uint64 {
 	c.Helper()

@@ -1,7 +1,6 @@
 package swap
 
 import (
-	"context"
 	"flag"
 	"math/rand/v2"
 	"slices"
@@ -166,16 +165,34 @@ func TestDeadVoter(t *testing.T) {
 func TestReplaceDeadVoter(t *testing.T) {
 	c := startEtcd(t)
 	w := c.write()
-	dead := c.idOf(c.members[2])
 	killAll(c.members...)
-	c.members = c.members[:2]
-	start(c.pontoon, c.members...)
-	c.retry("remove the dead voter", func(ctx context.Context) error {
-		_, err := c.members[0].client.MemberRemove(ctx, dead)
-		return err
-	})
+	start(c.pontoon, c.members[:2]...)
+	c.remove(c.members[2])
 	c.promote(c.addLearner(c.pontoon))
 	w.finish(c.members...)
+}
+
+// After a swap, the cluster moves to other machines while clients are writing. The new members, none of which has ever
+// had etcd's files, can restart on their own.
+func TestReplaceAllMembers(t *testing.T) {
+	c := startEtcd(t)
+	w := c.write()
+	w.swapAll()
+	for _, old := range slices.Clone(c.members) {
+		added := c.addLearner(c.pontoon)
+		c.promote(added)
+		w.add(added)
+		c.remove(old)
+		old.Wait()
+		w.waitForProgress()
+	}
+
+	killAll(c.members...)
+	start(c.pontoon, c.members...)
+	w.finish(c.members...)
+	if roster := c.members[0].roster(); len(roster) != len(c.members) {
+		t.Errorf("the members are %q; want only the new ones", roster)
+	}
 }
 
 // tryEtcd starts etcd, and reports whether it has accepted the data directory. Otherwise it has exited.

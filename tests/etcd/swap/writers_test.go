@@ -20,7 +20,8 @@ const (
 // writes, check would find a lost key, or a revision that was used twice.
 type writers struct {
 	*cluster
-	stop func() // waits for the requests in progress; it may be called more than once
+	add  func(*member) // starts writing through another member
+	stop func()        // waits for the requests in progress; it may be called more than once
 
 	mu struct {
 		sync.Mutex
@@ -45,10 +46,13 @@ func (c *cluster) write() *writers {
 		running.Wait()
 	}
 	c.Cleanup(w.stop)
-	for _, m := range c.members {
+	w.add = func(m *member) {
 		for range writersPerMember {
 			running.Go(func() { w.writeTo(ctx, m) })
 		}
+	}
+	for _, m := range c.members {
+		w.add(m)
 	}
 	w.waitForProgress()
 	return w
