@@ -136,7 +136,7 @@ func readBackup(s *backup.Source, visit func(httpapi.BackupLine) error) error {
 	return err
 }
 
-// restore is a restore of a whole backup, with its leases and tokens. The backup may not fit in memory, so it is read
+// restore is a restore of a whole backup, with its TTLs and tokens. The backup may not fit in memory, so it is read
 // once for the plan and again to write it.
 type restore struct {
 	*call
@@ -252,7 +252,7 @@ func digest(value []byte) []byte {
 	return sum[:]
 }
 
-// writeAll restores the whole backup, with its leases and tokens.
+// writeAll restores the whole backup, with its TTLs and tokens.
 func (r *restore) writeAll() error {
 	in, err := r.source.Reader()
 	if err != nil {

@@ -459,9 +459,6 @@ func (o *TxnOp) code(c *coder) {
 		c.bytes(&o.Value)
 		c.duration(&o.TTL)
 		number(c, &o.Lease)
-		if o.TTL != 0 && o.Lease != 0 {
-			c.duration(&o.Remaining)
-		}
 		c.bool(&o.CreateOnly)
 		c.bool(&o.KeepValue)
 		c.bool(&o.KeepLease)

@@ -97,7 +97,7 @@ func goldenOps() Batch {
 				{Op: OpPut, Key: "b", Value: []byte("2"), Lease: 7, CreateOnly: true},
 				{Op: OpPut, Key: "c", Value: []byte{}, KeepLease: true},
 				{Op: OpPut, Key: "e", Value: []byte{}, KeepValue: true},
-				{Op: OpPut, Key: "d", Value: []byte{}, Lease: MaxRestored, TTL: time.Minute, Remaining: time.Second},
+				{Op: OpPut, Key: "d", Value: []byte{}, TTL: time.Minute, KeepLease: true},
 				{Op: OpGet, KeysOnly: true},
 			},
 			Else: []TxnOp{{Op: OpGet, Span: Prefix("\xff"), Limit: 1000, KeysOnly: true}, {Op: OpTxn, Txn: &Txn{
@@ -141,7 +141,7 @@ func encode(b Batch) []byte {
 func TestGoldenBatch(t *testing.T) {
 	for name, want := range map[string]Batch{
 		"batch-v1.hex": goldenBatch(), "batch-v1-ops.hex": goldenOps(),
-		"batch-v1-raise.hex": {Commands: []Command{{Op: OpBumpRevision, Revision: 1 << 60}}},
+		"batch-v1-raise.hex": {Commands: []Command{{Op: OpBumpRevision, Revision: 1 << 60, Lease: 1 << 53}}},
 		"batch-v1-history.hex": {Commands: []Command{
 			limitHistory(1<<60, MaxRecentBytes), dropThrough(300), {Op: OpEraseHistory, Revision: 300},
 		}},
@@ -153,7 +153,7 @@ func TestGoldenBatch(t *testing.T) {
 		}},
 		"batch-v1-restore.hex": {Commands: []Command{{Op: OpRestoreTokens, If: Precondition{Kind: CheckAbsent}, Saved: []SavedToken{
 			{Token{Name: "a", Hash: [32]byte{1}, TTL: time.Hour, Previous: [32]byte{2}, PreviousUntil: 3, Limits: Limits{4, 5}},
-				6, []int64{7}, false},
+				6, false},
 			{Token: Token{Name: "u", User: true, Roles: []string{"r"}, Salt: "s", Bcrypt: "b"}, Disabled: true},
 			{Token: NewRole("r", []Grant{{"a", true, "c", true}})},
 		}}}},

@@ -13,7 +13,7 @@ const (
 	MaxTTL            = 366 * 24 * time.Hour // of a lease
 	MaxIdempotencyKey = 255                  // bytes of an idempotency key
 	MaxRevisions      = 16                   // in one Precondition
-	MaxRestored       = 1 << 53              // restored revisions and lease IDs; many JSON parsers lose digits above it
+	MaxSkippedLease   = 1 << 53              // of OpBumpRevision; many JSON parsers lose digits above it
 	MaxRevision       = 1 << 60              // of Command.Revision
 	MaxStoredRevision = 2 * MaxRevision      // in backups; after a jump to MaxRevision, writes cannot reach it
 	MaxTxnDepth       = 16                   // levels of nested transactions
@@ -30,7 +30,8 @@ type Command struct {
 	// with a TTL creates a lease for its key alone; it cannot be combined with Lease.
 	TTL time.Duration
 	// Lease is the ID of the lease to attach the key to (OpPut), to renew (OpKeepAlive) or to end
-	// (OpRevoke). For OpGrant it is the ID that the client has chosen, or 0.
+	// (OpRevoke). For OpGrant it is the ID that the client has chosen, or 0. For OpBumpRevision it is the
+	// highest ID that must no longer be assigned, or 0.
 	Lease int64
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It gives the new revision its time,
 	// shows when a new lease expires (until the first clock advance), and determines how long restored tokens remain
@@ -213,14 +214,15 @@ type TxnOp struct {
 	Key   string
 	Value []byte        // OpPut
 	TTL   time.Duration // OpPut, as in Command
-	// Lease is used by OpPut, as in Command. A restore sets both Lease and TTL, and in Remaining
-	// how much of the TTL is left: if the lease does not exist, it is created again.
-	Lease     int64
-	Remaining time.Duration
+	Lease int64         // OpPut, as in Command
 	// CreateOnly skips the put if the key exists. It is for imports.
 	CreateOnly bool
 	// KeepValue and KeepLease make a put keep the current value or lease of the key, which must
 	// exist.
+	//
+	// KeepLease with a TTL is for imports, and does not require the key to exist. The key keeps its lease only if that
+	// lease would continue without it, and otherwise gets the TTL. So the key cannot expire while its holder is still
+	// renewing the lease successfully.
 	KeepValue, KeepLease bool
 
 	Span     Span // OpDeleteRange, OpGet
@@ -348,9 +350,8 @@ type OpResult struct {
 type Lease struct {
 	ID  int64
 	TTL time.Duration
-	// Deadline is when the lease ends, in milliseconds of the state's clock. If it is 0 or
-	// negative, the lease starts to run at the next clock advance: with its full TTL if it is 0, otherwise
-	// with -Deadline.
+	// Deadline is when the lease ends, in milliseconds of the state's clock. If it is 0, the lease starts to run at
+	// the next clock advance.
 	Deadline int64
 	Expires  int64 // the deadline as a wall-clock time in Unix milliseconds, only for display
 	Keys     int   // number of attached keys
@@ -361,11 +362,8 @@ type Lease struct {
 
 // Remaining returns the time until the lease ends. now is the state's clock.
 func (l *Lease) Remaining(now int64) time.Duration {
-	switch {
-	case l.Deadline == 0:
+	if l.Deadline == 0 {
 		return l.TTL
-	case l.Deadline < 0:
-		return time.Duration(-l.Deadline) * time.Millisecond
 	}
 	left := time.Duration(l.Deadline-now) * time.Millisecond
 	return min(max(left, 0), l.TTL)

@@ -16,7 +16,7 @@ type lease struct {
 	id  int64
 	ttl int64 // in milliseconds
 	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a clock advance
-	// to start its TTL. If it is negative, the lease is also waiting for a clock advance, but has only -deadline left.
+	// to start its TTL.
 	deadline int64
 	index    uint64 // of the log entry that granted or last renewed it
 	expires  int64  // the deadline as a wall-clock time in Unix milliseconds, only for display
@@ -130,20 +130,10 @@ func (ls *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int
 	return ls.grant(0, ttl, c, index, true)
 }
 
-// restore creates a lease from a backup, unless it exists.
-func (ls *leases) restore(o *TxnOp, c *Command, index uint64) {
-	if !ls.has(o.Lease) {
-		ls.lastID = max(ls.lastID, o.Lease)
-		left := o.Remaining.Milliseconds()
-		ls.set(lease{
-			id:       o.Lease,
-			ttl:      o.TTL.Milliseconds(),
-			deadline: -left,
-			index:    index,
-			expires:  c.Wall + left,
-			by:       c.By,
-		})
-	}
+// outlivesKey reports whether a lease exists, and would still exist after losing one of its keys.
+func (ls *leases) outlivesKey(id int64) bool {
+	l, ok := ls.byID.Get(id)
+	return ok && (!l.implicit || l.keys > 1)
 }
 
 // move moves a key from one lease to another. 0 means no lease.
@@ -318,12 +308,8 @@ func (ls *leases) start(advance *ClockAdvance, clock int64) {
 			return
 		}
 		l, _ := ls.byID.Get(id)
-		left := l.ttl
-		if l.deadline < 0 {
-			left = -l.deadline
-		}
-		l.deadline = clock + left
-		l.expires = advance.Wall + left
+		l.deadline = clock + l.ttl
+		l.expires = advance.Wall + l.ttl
 		ls.set(l)
 	}
 }

@@ -361,31 +361,26 @@ func TestExpiryLimitCountsEmptyLeases(t *testing.T) {
 	}
 }
 
-// A restored lease must keep its ID, its TTL and its remaining time.
-func TestRestoredLease(t *testing.T) {
-	restore := func(key string, id int64) Command {
-		restore := TxnOp{Op: OpPut, Key: key, Lease: id, TTL: time.Minute, Remaining: 5 * time.Second}
-		return Command{Op: OpTxn, Wall: 1000, Txn: &Txn{Then: []TxnOp{restore}}}
+// An imported key gets a new lease, unless a client could go on renewing the lease that the key has now.
+func TestKeepLeaseWithTTL(t *testing.T) {
+	for _, row := range []struct {
+		name   string
+		before []Command
+		want   string
+	}{
+		{"missing key", nil, "1[a]"},
+		{"permanent key", []Command{put("a", "")}, "1[a]"},
+		{"key with a TTL", []Command{putTTL("a", time.Hour, 0)}, "2[a]"},
+		{"shared TTL", []Command{putTTL("a", time.Hour, 0), putLease("b", 1)}, "1[a b]"},
+		{"granted lease", []Command{grant(time.Hour, 0), putLease("a", 1)}, "1[a]"},
+	} {
+		s := NewState()
+		apply(t, s, row.before...)
+		apply(t, s, then(TxnOp{Op: OpPut, Key: "a", TTL: time.Minute, KeepLease: true}))
+		if got := leasesText(s, 1, 9); got != row.want {
+			t.Errorf("%s: leases %s, want %s", row.name, got, row.want)
+		}
 	}
-	s := NewState()
-	apply(t, s, grant(time.Second, 0), restore("a", 7), restore("b", 7), restore("c", 1))
-	want := Lease{ID: 7, TTL: time.Minute, Deadline: -5000, Expires: 6000, Keys: 2}
-	wantLease(t, s, want)
-	if left := want.Remaining(99); left != 5*time.Second {
-		t.Errorf("remaining time %v", left)
-	}
-	wantLease(t, s, Lease{ID: 1, TTL: time.Second, Expires: 1000, Keys: 1}) // this lease existed
-	apply(t, s, advanceClock(300, 2000, s.Applied()))
-	want.Deadline, want.Expires = 5300, 7000
-	wantLease(t, s, want)
-	if left := want.Remaining(1300); left != 4*time.Second {
-		t.Errorf("remaining time %v", left)
-	}
-	if r := apply(t, s, grant(time.Second, 0))[0]; r.Lease.ID != 8 {
-		t.Errorf("the next new lease has ID %d", r.Lease.ID)
-	}
-	apply(t, s, Command{Op: OpKeepAlive, Lease: 7, Wall: 3000})
-	wantLease(t, s, Lease{ID: 7, TTL: time.Minute, Expires: 63_000, Keys: 2})
 }
 
 func leasesText(s *State, from int64, limit int) (text string) {

@@ -99,7 +99,7 @@ func TestLimits(t *testing.T) {
 	rest := strings.Repeat("x", leaseMemory-11) // the value that fills the quota in a second key
 	longest := rest + strings.Repeat("x", 8+4<<20)
 	remove, lease := TxnOp{Op: OpDeleteRange, Span: Prefix("a/")}, grant(time.Hour, 0)
-	restore := TxnOp{Op: OpPut, Key: "a/1", Lease: 7, TTL: time.Hour, Remaining: time.Hour}
+	restore := TxnOp{Op: OpPut, Key: "a/1", TTL: time.Hour, KeepLease: true}
 	skipped := TxnOp{Op: OpPut, Key: "a/1", CreateOnly: true}
 	const accepted, early, late = "accepted", "refused early", "refused late"
 	for _, x := range []struct {
@@ -127,7 +127,7 @@ func TestLimits(t *testing.T) {
 		{"a lease instead of another", []Command{lease, {Op: OpRevoke, Lease: 1}, lease}, accepted},
 		{"a key with a TTL", []Command{lease, putTTL("a/1", time.Hour, 0)}, late},
 		{"a new TTL", []Command{putTTL("a/1", time.Hour, 0), putTTL("a/1", time.Hour, 0)}, accepted},
-		{"a restored lease", []Command{lease, then(restore)}, late},
+		{"a restored key with a TTL", []Command{lease, then(restore)}, late},
 		{"a retry", []Command{idempotent("id", lease), idempotent("id", lease)}, accepted},
 	} {
 		state, got := s.Clone(), ""

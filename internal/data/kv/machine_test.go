@@ -159,6 +159,7 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-100, -5, -1, 0, 1}).Draw(t, "compact"))
 	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))
+		c.Lease = m.lease(t)
 	case OpAdvanceClock, OpAdvanceAndRenew:
 		c.Advance = m.drawAdvance(t)
 		if c.Op == OpAdvanceAndRenew {
@@ -240,14 +241,11 @@ func (m *machine) drawBranch(t *rapid.T, each bool, depth int) (ops []TxnOp) {
 		case o.Op == OpPut:
 			o.Key, o.Value = drawKey(t), drawValue(t)
 			o.TTL, o.Lease = m.owner(t)
-			if o.Lease != 0 && rapid.IntRange(0, 2).Draw(t, "restore") == 0 {
-				o.TTL, o.Remaining = pickTTL(t), pickTTL(t)
-			}
 			o.CreateOnly = rapid.IntRange(0, 3).Draw(t, "create only") == 0
 			if rapid.IntRange(0, 5).Draw(t, "keeps value") == 0 {
 				o.KeepValue, o.Value = true, []byte{}
 			}
-			o.KeepLease = o.TTL == 0 && o.Lease == 0 && rapid.IntRange(0, 2).Draw(t, "keeps lease") == 0
+			o.KeepLease = o.Lease == 0 && rapid.IntRange(0, 2).Draw(t, "keeps lease") == 0
 		case o.Op == OpGet && !each:
 			o.Span, o.Limit, o.KeysOnly = pickSpan(t), rapid.IntRange(0, 4).Draw(t, "limit"), rapid.Bool().Draw(t, "keys only")
 		case o.Op == OpTxn && !each && depth < 2:

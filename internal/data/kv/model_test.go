@@ -43,7 +43,7 @@ type modelMember struct {
 }
 
 type modelLease struct {
-	ttl, deadline, expires int64 // a negative deadline is the remaining time before the lease starts
+	ttl, deadline, expires int64
 	index                  uint64
 	own                    bool
 	renewed                bool  // since the last change of leader
@@ -203,6 +203,7 @@ func (m *model) run(c *Command) Result {
 		m.limits = *c.Limits
 		return Result{Revision: m.revision}
 	case OpBumpRevision:
+		m.lastLease = max(m.lastLease, c.Lease)
 		if c.Revision > m.revision {
 			m.revision, m.compacted = c.Revision, c.Revision
 		}
@@ -422,13 +423,13 @@ func (m *model) txn(c *Command) Result {
 	out := &TxnResult{Succeeded: holds[t]}
 	ops := taken(t, holds)
 	for i := range ops {
-		if _, ok := m.leases[ops[i].Lease]; ops[i].Op == OpPut && ops[i].Lease != 0 && ops[i].TTL == 0 && !ok {
+		if _, ok := m.leases[ops[i].Lease]; ops[i].Op == OpPut && ops[i].Lease != 0 && !ok {
 			return Result{Revision: m.revision, Refused: RefusedNoLease}
 		}
 	}
 	remaining := maps.Clone(m.entries)
 	for _, o := range ops {
-		if _, ok := remaining[o.Key]; !ok && (o.KeepValue || o.KeepLease) {
+		if _, ok := remaining[o.Key]; !ok && (o.KeepValue || o.KeepLease && o.TTL == 0) {
 			return Result{Revision: m.revision, Refused: RefusedCondition}
 		}
 		if o.Op == OpDeleteRange {
@@ -536,20 +537,15 @@ func (m *model) txnOp(o *TxnOp, wall int64, out *TxnResult) OpResult {
 			return r
 		}
 		ttl := o.TTL
-		if ttl != 0 && o.Lease != 0 {
-			if _, ok := m.leases[o.Lease]; !ok {
-				left := o.Remaining.Milliseconds()
-				m.leases[o.Lease] = modelLease{ttl: ttl.Milliseconds(), deadline: -left, expires: wall + left, index: m.applied}
-				m.lastLease = max(m.lastLease, o.Lease)
-			}
-			ttl = 0
-		}
 		value, lease := o.Value, o.Lease
 		if o.KeepValue {
 			value = m.entries[o.Key].Value
 		}
-		if o.KeepLease {
-			lease = m.entries[o.Key].Lease
+		current := m.entries[o.Key].Lease
+		continues := current != 0 && (!m.leases[current].own || len(m.attached(current)) > 1)
+		if o.KeepLease && (ttl == 0 || continues) {
+			lease = current
+			ttl = 0
 		}
 		r.Entry = m.put(o.Key, value, ttl, lease, wall)
 		out.Put++

@@ -40,9 +40,8 @@ func (m *model) advanceClock(t *ClockAdvance) Result {
 		if slices.Contains(t.Renewed, id) && l.deadline != 0 {
 			l.deadline, l.expires = m.clock+100+l.ttl, t.Wall+l.ttl
 		}
-		if l.deadline <= 0 && l.index <= t.Seen && started < m.maxAdvanceKeys {
-			left := cmp.Or(-l.deadline, l.ttl)
-			l.deadline, l.expires = m.clock+left, t.Wall+left
+		if l.deadline == 0 && l.index <= t.Seen && started < m.maxAdvanceKeys {
+			l.deadline, l.expires = m.clock+l.ttl, t.Wall+l.ttl
 			started++
 		}
 		m.leases[id] = l

@@ -16,7 +16,7 @@ const (
 	OpRevoke             Op = 7  // end Lease and delete its keys, at one revision
 	OpAdvanceClock       Op = 8  // move the lease clock forward as specified in Advance
 	OpChecksum           Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
-	OpBumpRevision       Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
+	OpBumpRevision       Op = 11 // skip the revisions up to Revision, with all history, and the IDs up to Lease
 	OpCreateToken        Op = 12 // create Token
 	OpDeleteToken        Op = 13 // delete the token with the name in Key
 	OpLimitHistory       Op = 14 // set the limits of the history to Limits
@@ -170,8 +170,8 @@ var operations = [...]operation{
 	OpBumpRevision: {
 		name:     "bump revision",
 		level:    1,
-		fields:   []field{fieldRevision},
-		validate: validateRevision,
+		fields:   []field{fieldRevision, fieldLease},
+		validate: validateBump,
 		allowed:  (*State).mayWriteAllKeys,
 		grows:    never,
 		estimate: noKeysOrLeases,

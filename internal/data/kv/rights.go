@@ -257,7 +257,7 @@ func (s *State) hideTxnLeases(r *Rights, by string, t *Txn, missing int64) *Txn 
 			o := &(*branch)[i]
 			if o.Op == OpTxn {
 				o.Txn = s.hideTxnLeases(r, by, o.Txn, missing)
-			} else if o.TTL == 0 && !s.mayUseLease(r, by, o.Lease) { // a TTL would create the missing lease
+			} else if !s.mayUseLease(r, by, o.Lease) {
 				o.Lease = missing
 			}
 		}

@@ -19,26 +19,7 @@ func SkipTo(revision int64, now time.Time) int64 {
 	return min(max(revision+SpareRevisions, now.UnixMicro()), MaxRevision)
 }
 
-// Skip returns the commands that make a state continue after revision to, with higher lease IDs.
-// They create and delete a key, which must not exist before.
-//
-// The only command that raises the counter of lease IDs is a put that restores a lease. It comes
-// first, because OpBumpRevision then drops its events from the history.
-func Skip(to int64, key string) []Command {
-	lease := min(to, MaxRestored)
-	return []Command{
-		{
-			Op: OpTxn,
-			Txn: &Txn{
-				SeparateRevisions: true,
-				CountsOnly:        true,
-				Then: []TxnOp{
-					{Op: OpPut, Key: key, Lease: lease, TTL: time.Minute, Remaining: time.Minute},
-					{Op: OpDeleteRange, Span: SingleKey(key)},
-				},
-			},
-		},
-		{Op: OpRevoke, Lease: lease},
-		{Op: OpBumpRevision, Revision: to},
-	}
+// Skip returns the command that makes revisions and new lease IDs continue after to, which is a result of SkipTo.
+func Skip(to int64) Command {
+	return Command{Op: OpBumpRevision, Revision: to, Lease: min(to, MaxSkippedLease)}
 }

@@ -13,22 +13,20 @@ func TestSkip(t *testing.T) {
 		s := NewClusterState()
 		put := Command{Op: OpPut, Key: "k", TTL: time.Minute, Wall: 1}
 		s.Apply(1, &Batch{Commands: []Command{put, {Op: OpBumpRevision, Revision: revision}}}, nil)
-		commands := Skip(SkipTo(revision, now), "temporary")
-		for i := range commands {
-			if err := commands[i].Validate(); err != nil {
-				t.Fatal(err)
-			}
+		command := Skip(SkipTo(revision, now))
+		if err := command.Validate(); err != nil {
+			t.Fatal(err)
 		}
-		s.Apply(2, &Batch{Commands: commands}, nil)
+		s.Apply(2, &Batch{Commands: []Command{command}}, nil)
 		if s.Len() != 1 || s.Leases() != 1 || s.History().Compacted() != s.Revision() {
 			t.Errorf("%d keys, %d leases, history from %d at %d", s.Len(), s.Leases(), s.History().Compacted(), s.Revision())
 		}
 		r := s.Apply(3, &Batch{Commands: []Command{put}}, nil)[0]
 		return r.Revision, r.Entry.Lease
 	}
-	for _, seen := range []int64{2, 5e15, MaxRestored} {
+	for _, seen := range []int64{2, 5e15, MaxSkippedLease} {
 		revision, lease := skip(seen, now)
-		if revision <= seen+SpareRevisions || lease <= min(seen+SpareRevisions, MaxRestored) {
+		if revision <= seen+SpareRevisions || lease <= min(seen+SpareRevisions, MaxSkippedLease) {
 			t.Errorf("after %d: revision %d, lease %d", seen, revision, lease)
 		}
 	}

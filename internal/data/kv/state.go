@@ -220,7 +220,10 @@ func (s *State) deleteRange(c *Command, _ uint64) Result {
 // bumpRevision skips to c.Revision, unless the state has already reached it. After a loss of data, clients may have
 // seen the skipped revisions, with changes that this state does not have. bumpRevision therefore drops the history, so
 // that reads of earlier revisions fail with ErrCompacted instead of returning wrong data.
+//
+// It also skips the lease IDs up to c.Lease, so that a client cannot renew another client's lease with an old ID.
 func (s *State) bumpRevision(c *Command, _ uint64) Result {
+	s.leases.lastID = max(s.leases.lastID, c.Lease)
 	if c.Revision > s.revision {
 		s.revision = c.Revision // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
 		s.dropThrough(c.Revision)

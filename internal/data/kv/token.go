@@ -11,8 +11,7 @@ import (
 	"unicode/utf8"
 )
 
-// Token limits. A single command restores all tokens and their leases, and that command must fit in
-// MaxSavedTokenBytes.
+// Token limits. A single command restores all tokens, and that command must fit in MaxSavedTokenBytes.
 const (
 	MaxTokens     = 10_000
 	MaxName       = 255       // bytes in the name of a token, user or role

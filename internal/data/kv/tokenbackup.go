@@ -3,7 +3,6 @@ package kv
 import (
 	"cmp"
 	"slices"
-	"strings"
 )
 
 // SavedToken is a token in a backup. The state's clock has no meaning in another cluster, so Expires and PreviousUntil
@@ -11,16 +10,11 @@ import (
 type SavedToken struct {
 	Token
 	Expires  int64
-	Leases   []int64 // the leases that it has created
-	Disabled bool    // the cluster did not require tokens
+	Disabled bool // the cluster did not require tokens
 }
 
 // MaxSavedName is the maximum length of a name in a backup. Role names are the longest because of their prefix.
 const MaxSavedName = len(RolePrefix) + MaxName
-
-// maxSavedLeases limits the leases of all saved tokens together, because one command restores them. The lowest IDs are
-// kept: these are the oldest leases, which are the most likely ones to be renewed.
-const maxSavedLeases = 100_000
 
 // code also defines the format in backups, which all later versions must be able to read.
 func (t *SavedToken) code(c *coder) {
@@ -29,11 +23,8 @@ func (t *SavedToken) code(c *coder) {
 	c.hash(t.Previous[:])
 	number(c, &t.PreviousUntil)
 	number(c, &t.Expires)
-	list(c, &t.Leases, func(id *int64) { number(c, id) })
-	if !c.reading || len(c.b) > 0 { // older backups end here
-		t.codeUser(c)
-		c.bool(&t.Disabled)
-	}
+	t.codeUser(c)
+	c.bool(&t.Disabled)
 }
 
 // DecodeToken decodes and validates a token from SaveTokens.
@@ -49,16 +40,6 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 // SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
 // all rights. now is the wall-clock time.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
-	leases := map[string][]int64{}
-	count := 0
-	s.leases.byID.Scan(func(id int64, l lease) bool {
-		if l.keys > 0 && strings.Contains(l.by, "@") { // a backup has no leases without keys
-			leases[l.by] = append(leases[l.by], id)
-			count++
-		}
-		return count < maxSavedLeases
-	})
-
 	wall := func(deadline int64) int64 {
 		if deadline <= 0 { // it is waiting for a clock advance, or there is none
 			return now - deadline
@@ -78,7 +59,6 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 		saved := SavedToken{
 			Token:    t.Token,
 			Expires:  wall(deadline),
-			Leases:   leases[t.Principal],
 			Disabled: !s.tokens.required,
 		}
 		saved.PreviousUntil = wall(t.PreviousUntil)
@@ -91,9 +71,6 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 
 // restoreTokens creates the tokens of a backup whose names are not in use. They cannot be created one by one, because
 // the first one would lock out an anonymous sender.
-//
-// A token gets back only the leases that the sender owns, because the sender restored them with their keys. Another
-// client's lease has the same ID only by coincidence.
 func (s *State) restoreTokens(c *Command, index uint64) Result {
 	if why := s.checkRestore(c); why != NotRefused {
 		return s.refuse(why)
@@ -175,7 +152,7 @@ func (s *State) widenedRoles(saved []SavedToken) map[string]bool {
 	return widened
 }
 
-// restoreToken creates one token of the command c, and gives it back its leases.
+// restoreToken creates one token of the command c.
 func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next clock
 	// advances.
@@ -193,11 +170,4 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 		s.tokens.revision++
 	}
 	s.tokens.set(t)
-
-	for _, id := range saved.Leases {
-		if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
-			l.by = t.Principal
-			s.leases.set(l)
-		}
-	}
 }

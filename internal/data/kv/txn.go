@@ -15,7 +15,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 
 	succeeded, ops := s.plan(t)
 	missesLease := func(o TxnOp) bool {
-		return o.Op == OpPut && o.Lease != 0 && o.TTL == 0 && !s.leases.has(o.Lease)
+		return o.Op == OpPut && o.Lease != 0 && !s.leases.has(o.Lease)
 	}
 	if slices.ContainsFunc(ops, missesLease) {
 		return s.refuse(RefusedNoLease)
@@ -55,7 +55,8 @@ func (s *State) txn(c *Command, index uint64) Result {
 func (s *State) keepsMissingKey(ops []TxnOp) bool {
 	for i := range ops {
 		put := &ops[i]
-		if !put.KeepValue && !put.KeepLease {
+		needsLease := put.KeepLease && put.TTL == 0
+		if !put.KeepValue && !needsLease {
 			continue
 		}
 		deletesKey := func(o TxnOp) bool { return o.Op == OpDeleteRange && o.Span.Contains(put.Key) }
@@ -227,22 +228,26 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 	}
 
 	value := o.Value
-	lease := o.Lease
 	if o.KeepValue {
 		value = old.Value
 	}
-	if o.KeepLease {
-		lease = old.Lease
-	}
-
-	if lease != 0 && o.TTL != 0 {
-		s.leases.restore(o, r.c, r.index)
-	} else if o.TTL != 0 {
-		lease = s.leases.grantImplicit(o.TTL, r.c, r.index)
-	}
+	lease := r.leaseFor(o, old.Lease)
 
 	r.out.Put++
 	return OpResult{Op: o.Op, Entry: s.store(&old, o.Key, value, lease), Existed: existed}
+}
+
+// leaseFor returns the lease that a put attaches its key to, and creates it if necessary. current is the key's lease
+// before the put. Zero means no lease.
+func (r *txnRun) leaseFor(o *TxnOp, current int64) int64 {
+	leases := &r.s.leases
+	if o.KeepLease && (o.TTL == 0 || leases.outlivesKey(current)) {
+		return current
+	}
+	if o.TTL != 0 {
+		return leases.grantImplicit(o.TTL, r.c, r.index)
+	}
+	return o.Lease
 }
 
 // get stops when the gets of the transaction have returned too much together. Then txn undoes the

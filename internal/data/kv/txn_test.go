@@ -350,6 +350,7 @@ func TestValidate(t *testing.T) {
 		"long idempotency key":              {Op: OpDelete, Key: "a", IdempotencyKey: &IdempotencyKey{Key: long[:MaxIdempotencyKey+1]}},
 		"missing transaction":               {Op: OpTxn},
 		"comparison of a long span":         compare(Compare{Span: Span{Start: long + "k"}, Target: TargetVersion, Op: Equal}),
+		"too many skipped leases":           {Op: OpBumpRevision, Lease: MaxSkippedLease + 1},
 		"negative chosen lease":             {Op: OpGrant, TTL: ttl, Lease: -1},
 		"put twice, once nested":            then(opPut("a", ""), inside(opPut("a", ""))),
 		"put nested, then outside":          then(inside(opPut("a", "")), opPut("a", "")),

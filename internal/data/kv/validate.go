@@ -124,6 +124,13 @@ func validateRevision(c Command) error {
 	return nil
 }
 
+func validateBump(c Command) error {
+	if c.Lease < 0 || c.Lease > MaxSkippedLease {
+		return fmt.Errorf("cannot skip to lease ID %d", c.Lease)
+	}
+	return validateRevision(c)
+}
+
 func validateHistoryLimits(c Command) error {
 	if c.Limits == nil {
 		return errors.New("the limits are missing")
@@ -283,19 +290,11 @@ func (o *TxnOp) validate() error {
 			return err
 		}
 		setsValue := len(o.Value) > 0
-		setsLease := o.TTL != 0 || o.Lease != 0
+		setsLease := o.Lease != 0
 		if (o.KeepValue && setsValue) || (o.KeepLease && setsLease) {
 			return errors.New("a put cannot both keep and replace a value or lease")
 		}
-		if o.TTL == 0 || o.Lease == 0 {
-			return checkPut(o.Key, o.TTL, o.Lease)
-		}
-
-		// A put with both a TTL and a lease restores that lease.
-		if o.Lease < 0 || o.Lease > MaxRestored {
-			return fmt.Errorf("invalid ID %d of a restored lease", o.Lease)
-		}
-		return errors.Join(checkPut(o.Key, o.TTL, 0), checkTTL(o.Remaining))
+		return checkPut(o.Key, o.TTL, o.Lease)
 	case OpDeleteRange:
 		return o.Span.validate()
 	case OpGet:

@@ -119,7 +119,8 @@ func (n *twoAPIs) write() {
 	var err error
 	switch r.IntN(7) {
 	case 0:
-		id := pick(r, 0, 0, 1_000+r.Int64N(1e6), kv.MaxRestored-r.Int64N(1e6), kv.MaxRestored, math.MaxInt64, r.Int64())
+		const limit = kv.MaxSkippedLease
+		id := pick(r, 0, 0, 1_000+r.Int64N(1e6), limit-r.Int64N(1e6), limit, math.MaxInt64, r.Int64())
 		if _, exists := n.State.Lease(id); !exists {
 			n.grant(id, pick[int64](r, 1, 60, 366*24*60*60, maxTTL))
 		}
@@ -155,17 +156,24 @@ func (n *twoAPIs) startLeases() {
 	n.AdvanceClock(0)
 }
 
-// content returns the entries, without their revisions, and the leases that have keys.
-func (n *twoAPIs) content() (entries map[string]kv.Entry, leases map[int64]kv.Lease) {
-	entries, leases = map[string]kv.Entry{}, map[int64]kv.Lease{}
+// backedUp is what a restore keeps of an entry.
+type backedUp struct {
+	value string
+	ttl   time.Duration
+}
+
+// content returns the entries by key, and how many of them have a lease.
+func (n *twoAPIs) content() (entries map[string]backedUp, leased int) {
+	entries = map[string]backedUp{}
 	n.State.Ascend("", func(e kv.Entry) bool {
-		if l, ok := n.State.Lease(e.Lease); ok {
-			leases[l.ID] = kv.Lease{TTL: l.TTL, Deadline: l.Deadline, Keys: l.Keys}
+		l, ok := n.State.Lease(e.Lease)
+		if ok {
+			leased++
 		}
-		entries[e.Key] = kv.Entry{Value: e.Value, Lease: e.Lease}
+		entries[e.Key] = backedUp{string(e.Value), l.TTL}
 		return true
 	})
-	return entries, leases
+	return entries, leased
 }
 
 // Everything that clients can write through any API can be restored from a verified backup. Numbers that they have seen
@@ -178,7 +186,7 @@ func TestRestoreAnything(t *testing.T) {
 				old.write()
 			}
 			old.startLeases()
-			entries, leases := old.content()
+			entries, leased := old.content()
 			backup := old.call("GET", "/v1/kv", "").Body.String()
 			for range 20 {
 				old.write()
@@ -193,27 +201,21 @@ func TestRestoreAnything(t *testing.T) {
 				restored.call("POST", "/v1/kv?restore=true", backup)
 			}
 			restored.startLeases()
-			gotEntries, gotLeases := restored.content()
-			same := func(a, b kv.Entry) bool { return string(a.Value) == string(b.Value) && a.Lease == b.Lease }
-			if !maps.EqualFunc(gotEntries, entries, same) {
+			gotEntries, _ := restored.content()
+			if !maps.Equal(gotEntries, entries) {
 				t.Errorf("restored %d entries, which differ from the %d in the backup", len(gotEntries), len(entries))
 			}
-			if !maps.Equal(gotLeases, leases) {
-				t.Errorf("restored the leases %v, want %v", gotLeases, leases)
-			}
-			if n := restored.State.Leases(); n != len(leases) {
-				t.Errorf("%d leases exist, want %d", n, len(leases))
+			if n := restored.State.Leases(); n != leased {
+				t.Errorf("%d leases exist, want %d", n, leased)
 			}
 			if got, seen := restored.State.Revision(), old.State.Revision(); got < seen+1e9 {
 				t.Errorf("the restored store is at revision %d, and clients have seen %d", got, seen)
 			}
 			restored.call("PUT", "/v1/kv/new?ttl=1m", "")
-			entries, _ = restored.content()
-			for _, id := range []int64{restored.grant(0, 60), entries["new"].Lease} {
-				for _, seen := range old.leases {
-					if id == seen {
-						t.Errorf("a new lease has the ID %d, which clients have seen", id)
-					}
+			restored.grant(0, 60)
+			for _, seen := range old.leases {
+				if _, exists := restored.State.Lease(seen); exists {
+					t.Errorf("a lease has the ID %d, which clients have seen", seen)
 				}
 			}
 		})
@@ -251,7 +253,7 @@ func TestWatchFromOldCluster(t *testing.T) {
 				break
 			}
 		}
-		want := map[int64]string{0: "abppc", 3: "ppc"}[from] // p is a temporary key of the restore
+		want := map[int64]string{0: "abc", 3: "c"}[from]
 		if keys != want || want == "" && !errors.Is(r.Err(), rpctypes.ErrCompacted) {
 			t.Errorf("from %d: got the keys %q and %v, want %q", from, keys, r.Err(), want)
 		}

@@ -111,7 +111,7 @@ func (f *filler) addKeys() {
 		f.t.Fatal("the size of a value has no limit")
 	}
 	f.must(kv.Command{Op: kv.OpPut, Key: strings.Repeat("\x00", kv.MaxKeySize), Value: value[1:]})
-	for i, id := range []int64{1, kv.MaxRestored, kv.MaxRevision, math.MaxInt64} {
+	for i, id := range []int64{1, kv.MaxSkippedLease, kv.MaxRevision, math.MaxInt64} {
 		f.must(kv.Command{Op: kv.OpGrant, Lease: id, TTL: kv.MaxTTL})
 		f.must(kv.Command{Op: kv.OpPut, Key: f.text(i, 10), Lease: id})
 	}
@@ -154,7 +154,8 @@ func throughBackup(t *testing.T, s *kv.State) *kv.State {
 	return n.State
 }
 
-// throughSnapshot returns the state of a new cluster that starts from a snapshot in etcd's format.
+// throughSnapshot returns the state of a new cluster that starts from a snapshot in etcd's format. It checks that the
+// keys have kept their lease IDs.
 func throughSnapshot(t *testing.T, s *kv.State) *kv.State {
 	t.Helper()
 	file, err := etcdsnap.New(s, false, t.Context().Err)
@@ -173,6 +174,12 @@ func throughSnapshot(t *testing.T, s *kv.State) *kv.State {
 	if err != nil {
 		t.Fatalf("%.500v", err)
 	}
+	s.Ascend("", func(e kv.Entry) bool {
+		if got, _ := loaded.Get(e.Key); got.Lease != e.Lease {
+			t.Errorf("lease %d became %d", e.Lease, got.Lease)
+		}
+		return true
+	})
 	return loaded
 }
 
@@ -181,7 +188,7 @@ func describeState(s *kv.State) map[string]any {
 	all := map[string]any{"authentication": s.NeedsToken()}
 	s.Ascend("", func(e kv.Entry) bool {
 		lease, _ := s.Lease(e.Lease)
-		all["key "+e.Key] = []any{string(e.Value), e.Lease, lease.TTL}
+		all["key "+e.Key] = []any{string(e.Value), lease.TTL.Round(time.Hour)} // a backup has the remaining TTL
 		return true
 	})
 	for _, user := range s.Tokens() {
@@ -202,8 +209,9 @@ func TestRestoreAtTheLimits(t *testing.T) {
 			f.addKeys()
 			want := describeState(f.state)
 
-			s := f.state
-			for i, through := range []func(*testing.T, *kv.State) *kv.State{throughBackup, throughSnapshot, throughBackup} {
+			s := throughSnapshot(t, f.state) // first, because a backup does not keep the extreme lease IDs
+			steps := []func(*testing.T, *kv.State) *kv.State{throughBackup, throughSnapshot, throughBackup}
+			for i, through := range steps {
 				s = through(t, s)
 				if got := describeState(s); !maps.EqualFunc(got, want, reflect.DeepEqual) {
 					t.Fatalf("step %d: got %d items, which differ from the %d original ones", i, len(got), len(want))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -89,8 +88,8 @@ func TestCandidateKeyDeleted(t *testing.T) {
 	}
 	other := kv.Command{Op: kv.OpPut, Key: "other"}
 	compact := kv.Command{Op: kv.OpCompact, Revision: 1000}
-	skip := slices.Clip(kv.Skip(1000, "restore")) // A restore begins with these commands.
-	restore := apply(skip...)
+	skip := kv.Skip(1000) // A restore begins with this command.
+	restore := apply(skip)
 	both := func(first, second change) change {
 		return func(t *testing.T, n *testNode) {
 			first(t, n)
@@ -114,7 +113,7 @@ func TestCandidateKeyDeleted(t *testing.T) {
 		{name: "created again in one revision", change: apply(txn(opDel(own), opPut(own))), kept: true},
 		{name: "created again as the oldest", change: apply(txn(opDel(ahead), opDel(own), opPut(own))), kept: true},
 		{name: "deleted and compacted", change: apply(del(own), other, compact)},
-		{name: "deleted before a restore", change: apply(slices.Insert(skip, 0, del(own))...)},
+		{name: "deleted before a restore", change: apply(del(own), skip)},
 		{name: "deleted after a restore", change: both(restore, apply(del(own)))},
 		{name: "key ahead deleted", change: apply(del(ahead)), wins: true, kept: true},
 		{name: "key ahead created again", change: apply(txn(opDel(ahead), opPut(ahead))), wins: true, kept: true},

@@ -53,7 +53,6 @@ type importChunk struct {
 	puts    int64  // lines with puts, including expired ones, which have no op
 	bytes   int    // of keys and values
 	values  []byte // memory for the values of ops
-	leases  bool   // an op has a TTL or a lease
 }
 
 // opOrigin is the line of an operation, with the number of puts before it in its chunk.
@@ -257,7 +256,6 @@ func (im *importer) add(e *importEntry) {
 		if e.expired {
 			return
 		}
-		chunk.leases = chunk.leases || e.ttl != 0 || e.lease != 0
 
 		// The value may be part of the line, whose memory is reused for the next one.
 		start := len(chunk.values)
@@ -275,7 +273,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	chunk := &im.chunk
 	looksLikeBackup := len(chunk.ops) > 0 || im.ended
 	if im.restore && looksLikeBackup {
-		if err := im.prepareRestore(); err != nil {
+		if err := im.bumpFloor(); err != nil {
 			return im.failed(err)
 		}
 	}

@@ -125,9 +125,8 @@ type importEntry struct {
 	delete  bool
 	ttl     time.Duration
 	lease   int64
-	expires time.Time     // zero if the line does not set it
-	expired bool          // expires has passed
-	left    time.Duration // remaining TTL of a restored lease
+	expires time.Time // zero if the line does not set it
+	expired bool      // expires has passed
 
 	protected bool // the exporting cluster required authentication
 
@@ -219,9 +218,11 @@ func (e *importEntry) check(r *jsonReader, seen jsonSeen) error {
 // clockSkew is the maximum difference between the clocks of two clusters.
 const clockSkew = 24 * time.Hour
 
-// timeToLive converts expires to the remaining TTL. It ignores the lease of the entry, which belongs to the cluster of
-// the export. A restore keeps the lease, because the backup is from this cluster, or the new cluster replaces the old
-// one. timeToLive returns false if the remaining TTL of an ordinary import is longer than a lease can last.
+// timeToLive converts expires to the remaining TTL. It returns false if the remaining TTL of an ordinary import is
+// longer than a lease can last.
+//
+// It drops the entry's lease ID, even in a restore. Keys get new create revisions in the order of the lines, which can
+// change the winner of one of etcd's locks or elections. The previous winner must learn that its lease has ended.
 func (e *importEntry) timeToLive(restore bool) bool {
 	if e.expires.IsZero() {
 		return true
@@ -232,12 +233,8 @@ func (e *importEntry) timeToLive(restore bool) bool {
 		longest = cmp.Or(e.ttl, kv.MaxTTL)
 	}
 	e.expired = left <= 0
-	e.left = min(max(left.Truncate(time.Millisecond), minTTL), longest)
-	if !restore || e.lease == 0 {
-		e.lease = 0
-		e.ttl = e.left
-	}
-	e.ttl = cmp.Or(e.ttl, e.left)
+	e.ttl = min(max(left.Truncate(time.Millisecond), minTTL), longest)
+	e.lease = 0
 	return restore || left <= maxTTL+clockSkew
 }
 
@@ -253,7 +250,7 @@ func (e *importEntry) op(create bool) kv.TxnOp {
 		Value:      e.value,
 		TTL:        e.ttl,
 		Lease:      e.lease,
-		Remaining:  e.left,
+		KeepLease:  !e.expires.IsZero(), // the export may be from this cluster, where the lease is still in use
 		CreateOnly: create,
 	}
 }

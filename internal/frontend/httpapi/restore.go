@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -13,17 +12,15 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// A restore is an import that reads a backup. It differs from other imports in four ways:
+// A restore is an import that reads a backup. It differs from other imports in three ways:
 //
 //   - It accepts every entry that a store can contain, whichever API created it and whatever the limits of the members
 //     were. VerifyBackup uses the same code, so a verified backup can be restored.
-//   - Leases keep their IDs and their remaining time.
 //   - It never reuses a revision or a lease ID, although clients continued to write after the backup (see kv.SkipTo).
 //   - It creates the backup's tokens, with one command, after the trailer has been verified and all keys have been
 //     written. So a restore that fails leaves no tokens behind, and does not lock out the client that must repeat it.
 //
-// A restore that failed can be repeated from the start. It writes the same entries again, and leaves the leases that
-// exist unchanged.
+// A restore that failed can be repeated from the start. It writes the same entries again.
 
 // storedLimits include every entry that a store can contain.
 var storedLimits = entryLimits{kv.MaxKeySize, kv.MaxValueSize, time.Millisecond, kv.MaxTTL}
@@ -92,59 +89,26 @@ func (r *entryReader) visitNext(visit func(BackupLine) error) error {
 	})
 }
 
-// prepareRestore makes the store ready for the entries of the chunk.
-func (im *importer) prepareRestore() error {
-	if min(im.highest+kv.SpareRevisions, kv.MaxRevision) > im.floor {
-		if err := im.bumpFloor(); err != nil {
-			return err
-		}
-	}
-	if im.chunk.leases {
-		return im.grantChosenLeases()
-	}
-	return nil
-}
-
 // bumpFloor makes new revisions and lease IDs higher than any that clients may have seen. It skips more than
-// necessary, so that later chunks with slightly higher revisions do not have to bump the floor again.
+// necessary, so that it has nothing to do for later chunks with slightly higher revisions.
 func (im *importer) bumpFloor() error {
-	floor := kv.SkipTo(im.highest+kv.SpareRevisions, time.Now())
-	for _, command := range kv.Skip(floor, "pontoon/restore/"+rand.Text()) {
-		res, err := im.propose(command)
-		if err != nil && !errors.Is(err, errs.LeaseNotFound) { // the temporary lease may have expired
-			return err
-		}
-		im.done.Revision = max(im.done.Revision, res.Revision)
+	needed := min(im.highest+kv.SpareRevisions, kv.MaxRevision)
+	if needed <= im.floor {
+		return nil
 	}
+
+	floor := kv.SkipTo(needed, time.Now())
+	res, err := im.propose(kv.Skip(floor))
+	if err != nil {
+		return err
+	}
+	im.done.Revision = res.Revision
 	im.floor = floor
 
 	// A store that is already above the floor skips no revisions, so its history must be discarded explicitly.
 	if im.done.Revision > floor {
 		_, err := im.propose(kv.Command{Op: kv.OpEraseHistory, Revision: im.done.Revision})
 		return err
-	}
-	return nil
-}
-
-// grantChosenLeases creates the leases of the chunk whose IDs are above the floor: clients have chosen these IDs, as
-// etcd's API permits. A put cannot restore them, because it would raise the counter of lease IDs to the same number, or
-// would be invalid. These leases start over with their full TTL.
-func (im *importer) grantChosenLeases() error {
-	granted := map[int64]bool{}
-	for i := range im.chunk.ops {
-		o := &im.chunk.ops[i]
-		if o.Lease <= min(im.floor, kv.MaxRestored) {
-			continue
-		}
-		if o.TTL != 0 && !granted[o.Lease] {
-			_, err := im.propose(kv.Command{Op: kv.OpGrant, Lease: o.Lease, TTL: o.TTL})
-			if err != nil && !errors.Is(err, errs.TokenExists) { // kv.RefusedExists, for tokens and leases
-				return err
-			}
-			granted[o.Lease] = true
-		}
-		o.TTL = 0
-		o.Remaining = 0
 	}
 	return nil
 }
@@ -191,7 +155,7 @@ func (im *importer) decodeWithinBudget(e *importEntry) (kv.SavedToken, error) {
 	if err != nil {
 		return t, err
 	}
-	return t, im.c.resizeBody(lineBytes + int(t.Size()) + len(t.Principal) + 8*len(t.Leases) - most)
+	return t, im.c.resizeBody(lineBytes + int(t.Size()) + len(t.Principal) - most)
 }
 
 // tokenCommand returns the command that creates the tokens. By default, the command succeeds only in a store that has

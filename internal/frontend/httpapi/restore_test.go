@@ -49,21 +49,19 @@ func TestRestore(t *testing.T) {
 		ref.do(kv.Command{Op: kv.OpPut, Key: "x"})
 		runSteps(t, addr, ref, []httpStep{
 			{call: "POST /v1/kv?" + query, body: file, status: 200, text: `~{"put":4,"deleted":0,"skipped":0,"revision":`},
-			{call: "GET /v1/leases/7", status: 200, text: `~"keys":["a","b"]`},
+			{call: "GET /v1/leases/7", status: 404, code: api.CodeLeaseNotFound},
 			{call: "GET /v1/watch?from=90", status: 410, code: api.CodeRevisionCompacted}, // the revision of the backup
 			{call: "GET /v1/watch?from=91", status: 410, code: api.CodeRevisionCompacted}, // a later one of the old cluster
 			{call: "GET /v1/watch?from=1000000090", status: 410, code: api.CodeRevisionCompacted},
 		})
 		ref.AdvanceClock(0)
 		ref.RLock()
-		for _, id := range []int64{7, 8} {
-			l, _ := ref.State.Lease(id)
-			ttl := time.Minute
-			if id == 8 {
-				ttl = time.Hour
-			}
+		for key, ttl := range map[string]time.Duration{"a": time.Minute, "b": time.Minute, "c": time.Hour} {
+			e, _ := ref.State.Get(key)
+			l, _ := ref.State.Lease(e.Lease)
 			left := ttl - 10*time.Second
-			if got := l.Remaining(ref.State.Clock()); l.TTL != ttl || got > left || got < left-20*time.Second {
+			got := l.Remaining(ref.State.Clock())
+			if l.ID <= kv.SpareRevisions || got > left || got < left-20*time.Second {
 				t.Errorf("%s: lease %+v, %v left", query, l, got)
 			}
 		}
@@ -74,6 +72,34 @@ func TestRestore(t *testing.T) {
 			return true
 		})
 		ref.RUnlock()
+	}
+}
+
+// In etcd's elections, the key with the lowest create revision wins. A leader that can still renew its lease after a
+// restore or an import must still have that key, attached to that lease.
+func TestRestoreElection(t *testing.T) {
+	const standby, leader = 100, 200 // lease IDs; the standby's key comes first in an export
+	for _, target := range []string{"/v1/kv?restore=true", "/v1/kv"} {
+		synctest.Test(t, func(t *testing.T) {
+			same, store := newReferenceAPI(t, testLimits())
+			for _, id := range []int64{leader, standby} {
+				store.do(kv.Command{Op: kv.OpGrant, Lease: id, TTL: time.Hour, Wall: time.Now().UnixMilli()})
+				store.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprint("job/", id), Lease: id})
+			}
+			before, _ := store.Clone().Get("job/200")
+			file := ask(t, same, "GET", "/v1/kv", "", "Accept: application/x-ndjson").Body
+
+			fresh, _ := newReferenceAPI(t, testLimits())
+			askJSON(t, fresh, "POST", target, file, 200, nil)
+			askJSON(t, fresh, "GET", "/v1/kv/job/200", "", 200, nil)
+			askJSON(t, fresh, "PUT", "/v1/leases/200", "", 404, nil)
+
+			askJSON(t, same, "POST", target, file, 200, nil)
+			after, _ := store.Clone().Get("job/200")
+			if after.Lease != leader || after.CreateRevision != before.CreateRevision {
+				t.Errorf("%s in the same cluster changed the leader's key from %+v to %+v", target, before, after)
+			}
+		})
 	}
 }
 
@@ -101,7 +127,7 @@ func TestRestoreAgain(t *testing.T) {
 func TestRestoreAboveFloorDiscardsHistory(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	high := time.Now().Add(time.Hour).UnixMicro()
-	ref.do(kv.Command{Op: kv.OpBumpRevision, Revision: high}, kv.Command{Op: kv.OpPut, Key: "x"})
+	ref.do(kv.Command{Op: kv.OpBumpRevision, Revision: high}, put("x", "old"), put("x", "new"))
 	runSteps(t, serveTest(t, h), ref, []httpStep{
 		{call: "POST /v1/kv?restore=true", body: backup(t), status: 200, text: `~{"put":4,`},
 		{call: fmt.Sprint("GET /v1/kv/x?revision=", high+1), status: 410, code: api.CodeRevisionCompacted},
@@ -140,8 +166,8 @@ func TestPartialRestore(t *testing.T) {
 		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
 			t.Errorf("after %d bytes: %s", len(part), a.Body)
 		}
-		if got := ask(t, h, "GET", "/v1/leases?limit=2", ""); !strings.Contains(got.Body, `["a","b"]`) {
-			t.Errorf("after %d bytes: %s", len(part), got.Body)
+		if s := ref.Clone(); s.Len() != 4 || s.Leases() != 3 {
+			t.Errorf("after %d bytes: %d leases for %s", len(part), s.Leases(), contents(ref))
 		}
 	}
 }
@@ -209,36 +235,26 @@ func TestRestoreWithoutKeys(t *testing.T) {
 	}
 }
 
-// A restore writes no entries unless its preparatory commands have succeeded: those that skip the old revisions, and
-// those that create the leases whose IDs clients have chosen.
+// A restore writes no entries unless it has skipped the old revisions and lease IDs.
 func TestRestorePreparation(t *testing.T) {
-	expires := time.Now().Add(time.Hour).Format(time.RFC3339)
-	lease := `"lease":"4611686018427387904","ttl":"1h","expires":"` + expires + `"`
-	file := `{"key":"a","value":"",` + lease + "}\n" + `{"key":"b","value":""}` + "\n" +
-		`{"end":true,"items":2,"revision":90}`
+	const file = `{"key":"a","value":""}` + "\n" + `{"end":true,"items":1,"revision":90}`
 	for _, row := range []struct {
-		op     kv.Op // the command that fails
 		err    error
 		status int
 		hint   string
 	}{
-		{kv.OpBumpRevision, errs.NoLeader, 503, "send the whole backup again: "},
-		{kv.OpGrant, errs.CommitTimeout, 504, "send the whole backup again\n"},
-		{kv.OpRevoke, errs.LeaseNotFound, 200, ""}, // the temporary lease has expired
+		{errs.NoLeader, 503, "send the whole backup again: "},
+		{errs.CommitTimeout, 504, "send the whole backup again\n"},
 	} {
 		b := newReference(t)
 		h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
-			if c.Op == row.op {
+			if c.Op == kv.OpBumpRevision {
 				return kv.Result{}, row.err
 			}
 			return b.Propose(ctx, c)
 		}}, b.fake, testLimits())
-		want := ""
-		if row.status == 200 {
-			want = `"a"=""/4611686018427387904 "b"=""`
-		}
 		a := ask(t, h, "POST", "/v1/kv?restore=true", file)
-		if a.Status != row.status || !strings.Contains(a.Body, row.hint) || contents(b) != want {
+		if a.Status != row.status || !strings.Contains(a.Body, row.hint) || contents(b) != "" {
 			t.Errorf("%v: %d %s, store %s", row.err, a.Status, a.Body, contents(b))
 		}
 	}

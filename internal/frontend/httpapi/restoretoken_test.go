@@ -134,7 +134,7 @@ func TestRestoreTokens(t *testing.T) {
 		if row.after == before {
 			continue
 		}
-		s.as(t, "app", 200, "PUT /v1/leases/1", "")
+		s.as(t, "app", 204, "PUT /v1/kv/a/1", "")
 		s.as(t, "app", 507, "PUT /v1/kv/a/2", "") // its quota
 		if app, _ := s.Token("app"); !reflect.DeepEqual(app.Rights, appToken.Rights) {
 			t.Errorf("app has the rights %+v", app.Rights)
@@ -176,7 +176,7 @@ func TestRestoreTokensOfBadBackup(t *testing.T) {
 		}
 	}
 	s.as(t, "", 200, "POST /v1/kv?restore", backup)
-	s.as(t, "app", 200, "PUT /v1/leases/1", "")
+	s.as(t, "app", 204, "PUT /v1/kv/a/1", "")
 }
 
 // Tokens and previous secrets expire when they would have without the restore.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -338,7 +339,7 @@ func TestTwoClustersAtOnce(t *testing.T) {
 func snapshot(t *testing.T, key string) (path string) {
 	t.Helper()
 	state := kv.NewClusterState()
-	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: key}}}, nil)
+	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: key, TTL: time.Hour}}}, nil)
 	f, err := os.CreateTemp(t.TempDir(), "")
 	file, newErr := etcdsnap.New(state, false, func() error { return nil })
 	if err = errors.Join(err, newErr); err == nil {
@@ -398,6 +399,9 @@ func TestBumpRevision(t *testing.T) {
 	}
 	if data.Revision() != 12 || data.History().Compacted() != 12 || data.Len() != 1 || token == without {
 		t.Errorf("%d keys at revision %d, compacted %d, token %s", data.Len(), data.Revision(), data.History().Compacted(), token)
+	}
+	if lease, _ := data.Lease(1); lease.Keys != 1 {
+		t.Error("the key has lost its lease ID")
 	}
 }
 

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	crand "crypto/rand"
 	"errors"
 	"fmt"
 	"math"
@@ -76,13 +75,10 @@ func (l *Loaded) forcedCluster() (*Loaded, error) {
 
 	// The lost members may have acknowledged changes that this log does not contain, so their revisions are skipped.
 	now := time.Now()
-	revision := kv.SkipTo(l.State.Revision(), now)
-	var skip [][]byte
-	for _, c := range kv.Skip(revision, "pontoon/recover/"+crand.Text()) {
-		c.Wall = now.UnixMilli() // the new history starts at this time
-		skip = append(skip, kv.AppendCommand(nil, &c))
-	}
-	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, skip...)) // a batch that belongs to no member
+	skip := kv.Skip(kv.SkipTo(l.State.Revision(), now))
+	skip.Wall = now.UnixMilli() // the new history starts at this time
+	command := kv.AppendCommand(nil, &skip)
+	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, command)) // a batch that belongs to no member
 
 	next.Hard = &raftpb.HardState{Term: l.Hard.Term, Vote: l.Hard.Vote, Commit: new(next.Last())}
 	return next, nil

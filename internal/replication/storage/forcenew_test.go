@@ -17,13 +17,15 @@ import (
 )
 
 // writeLagging creates the data directory of member 1 of 3, optionally a learner. The log contains
-// the entries up to last, and its commit index is last/2.
+// the entries up to last, and its commit index is last/2. Its snapshot has lease 7.
 func writeLagging(t *testing.T, last uint64, learner bool) (dir string, table *membership.Table) {
 	t.Helper()
 	table = threeMembers()
 	table.Members[0].Learner = learner
 	d := openTestDir(t, t.TempDir())
-	must(t, d.Bootstrap(1, table, kv.NewClusterState()))
+	state := kv.NewClusterState()
+	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, Lease: 7, TTL: time.Hour}}}, nil)
+	must(t, d.Bootstrap(1, table, state))
 	d.mustLoad(t)
 	var entries []*raftpb.Entry
 	for i := uint64(2); i <= last; i++ {
@@ -92,6 +94,9 @@ func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 	}
 	if start := r.State.History().FirstTime(); time.Since(start) > time.Hour {
 		t.Errorf("the history starts at %v, not at the time of the recovery", start)
+	}
+	if _, ok := r.State.Lease(7); !ok {
+		t.Error("the old cluster's lease is gone")
 	}
 	// Clients of the lost members have seen revisions and lease IDs that are not in this log.
 	grant := &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Minute}}}
