@@ -163,8 +163,8 @@ func allowsReading(t *kv.Token, spans []kv.Span) bool {
 	return !slices.ContainsFunc(spans, func(s kv.Span) bool { return !t.Rights.Allows(s, false) })
 }
 
-// OwnsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
-func (c *Caller) OwnsLease(l *kv.Lease) bool {
+// ownsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
+func (c *Caller) ownsLease(l *kv.Lease) bool {
 	return c.HasAllRights() || l.By == c.Token.Principal || c.Token.Rights.Allows(kv.Span{}, true)
 }
 
@@ -173,7 +173,7 @@ func (c *Caller) OwnsLease(l *kv.Lease) bool {
 func (c *Caller) ReadLease(l *kv.Lease, keys []string) ([]string, error) {
 	keys = c.Readable(keys)
 	readsAllKeys := len(keys) > 0 && len(keys) >= l.Keys
-	if !readsAllKeys && !c.OwnsLease(l) && c.CheckRead(kv.Span{}) != nil {
+	if !readsAllKeys && !c.ownsLease(l) && c.CheckRead(kv.Span{}) != nil {
 		return nil, c.LeaseNotFound()
 	}
 	return keys, nil

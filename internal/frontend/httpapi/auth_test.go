@@ -498,7 +498,7 @@ func TestRenewalHidesOtherKeys(t *testing.T) {
 	again.run(t, addr, b.referenceBackend)
 }
 
-// An import treats another client's lease like one that does not exist, and reports the line that uses it.
+// An import treats another client's lease like one that does not exist.
 func TestImportWithForeignLease(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	h.(*httpAPI).backend = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
@@ -506,7 +506,7 @@ func TestImportWithForeignLease(t *testing.T) {
 	}}
 	body := `{"key":"a/2","value":""}` + "\n" + `{"key":"a/3","value":"","lease":"1"}`
 	a := askJSON(t, h, "POST", "/v1/kv", body, 404, nil, strings.TrimSpace(asApp))
-	if p := problemOf(t, a); p.Code != api.CodeLeaseNotFound || p.Line != 2 || p.Applied.Put != 1 {
+	if p := problemOf(t, a); p.Code != api.CodeLeaseNotFound || p.Line != 1 || p.Applied.Put != 0 {
 		t.Error(a.Body)
 	}
 }

@@ -46,17 +46,13 @@ type importer struct {
 
 // importChunk is the content of one command.
 type importChunk struct {
-	ops     []kv.TxnOp
-	origins []opOrigin // one for each op
-	first   int64      // number of its first line
-	last    int64
-	puts    int64  // lines with puts, including expired ones, which have no op
-	bytes   int    // of keys and values
-	values  []byte // memory for the values of ops
+	ops    []kv.TxnOp
+	first  int64 // number of its first line
+	last   int64
+	puts   int64  // lines with puts, including expired ones, which have no op
+	bytes  int    // of keys and values
+	values []byte // memory for the values of ops
 }
-
-// opOrigin is the line of an operation, with the number of puts before it in its chunk.
-type opOrigin struct{ line, putsBefore int64 }
 
 const (
 	maxChunkLines = 1_000
@@ -250,7 +246,6 @@ func (im *importer) add(e *importEntry) {
 	}
 	chunk.last = im.line
 
-	origin := opOrigin{im.line, chunk.puts}
 	if !e.delete {
 		chunk.puts++
 		if e.expired {
@@ -265,7 +260,6 @@ func (im *importer) add(e *importEntry) {
 
 	chunk.bytes += e.size()
 	chunk.ops = append(chunk.ops, e.op(im.c.opt.create))
-	chunk.origins = append(chunk.origins, origin)
 }
 
 // flush proposes the chunk and starts the next one.
@@ -282,9 +276,6 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	if len(chunk.ops) > 0 || id != nil {
 		txn := &kv.Txn{Then: chunk.ops, SeparateRevisions: !im.c.opt.isOn(optAtomic), CountsOnly: true}
 		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn})
-		if errors.Is(err, errs.LeaseNotFound) && id == nil {
-			return im.withoutLease(err)
-		}
 		if err != nil {
 			return im.failed(err)
 		}
@@ -299,7 +290,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	im.done.Skipped += chunk.puts - counts.Put
 
 	clear(chunk.ops) // so that the keys can be freed
-	*chunk = importChunk{ops: chunk.ops[:0], origins: chunk.origins[:0], values: chunk.values[:0]}
+	*chunk = importChunk{ops: chunk.ops[:0], values: chunk.values[:0]}
 	return nil
 }
 
@@ -353,63 +344,4 @@ func (im *importer) stopped(line int64, err error) error {
 		failure.outcome = api.OutcomeApplied
 	}
 	return failure
-}
-
-// withoutLease finds the line whose lease does not exist, for which the whole chunk was rejected. In a streamed import,
-// the lines before it are applied.
-func (im *importer) withoutLease(refused error) error {
-	chunk := &im.chunk
-	i, err := im.missingLease()
-	switch {
-	case err != nil:
-		return im.failed(err)
-	case i < 0:
-		return im.failed(refused)
-	}
-
-	origin := chunk.origins[i]
-	bad := &httpError{
-		err:    refused,
-		line:   int(origin.line),
-		detail: lineText(origin.line) + ": the lease " + strconv.FormatInt(chunk.ops[i].Lease, 10) + " does not exist",
-	}
-	if !im.streaming {
-		return bad
-	}
-
-	// Shorten the chunk to the lines before that one.
-	chunk.ops = chunk.ops[:i]
-	chunk.origins = chunk.origins[:i]
-	chunk.puts = origin.putsBefore
-	chunk.last = origin.line - 1
-	if err := im.flush(nil); err != nil { // if another lease has ended meanwhile, the error is about an earlier line
-		return err
-	}
-	return im.stopped(origin.line, bad)
-}
-
-// missingLease returns the index of the first operation whose lease does not exist, and -1 if there is none.
-func (im *importer) missingLease() (int, error) {
-	im.renewDeadline()
-	ctx, cancel := im.c.req.WithDeadline()
-	defer cancel()
-
-	known := map[int64]bool{}
-	for i := range im.chunk.ops {
-		id := im.chunk.ops[i].Lease
-		if id == 0 || known[id] {
-			continue
-		}
-		info, err := im.c.lease(ctx, id, frontend.ReadOptions{Stale: true})
-		switch {
-		case errors.Is(err, errs.LeaseNotFound):
-			return i, nil
-		case err != nil:
-			return 0, err
-		case !im.c.req.OwnsLease(&info.Lease):
-			return i, nil
-		}
-		known[id] = true
-	}
-	return -1, nil
 }

@@ -420,68 +420,39 @@ func TestImportFailureBeforeBadLine(t *testing.T) {
 	}
 }
 
+// A missing lease rejects the whole chunk.
 func TestImportLeases(t *testing.T) {
-	setUp := func() (*testAPI, *referenceBackend) {
-		h, b := newReferenceAPI(t, testLimits())
-		b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})
-		return h, b
+	const body = `{"key":"a","value":"x","lease":"1"}` + "\n" + `{"key":"b","value":"x","lease":"7"}`
+	h, b := newReferenceAPI(t, testLimits())
+	b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})
+	for target, line := range map[string]int{"/v1/kv": 1, "/v1/kv?atomic": 0} {
+		p := problemOf(t, askJSON(t, h, "POST", target, body, 404, nil))
+		if p.Code != api.CodeLeaseNotFound || p.Line != line || p.Outcome != api.OutcomeNotApplied || contents(b) != "" {
+			t.Errorf("%s: %+v, store %s", target, p, contents(b))
+		}
 	}
-	good, bad := `{"key":"a","value":"x","lease":"1"}`, `{"key":"b","value":"x","lease":"7"}`
-	worse, expired := `{"key":"c","value":"x","lease":"8"}`, `{"key":"e","value":"x","expires":"2016-01-02T03:04:05Z"}`
-	for _, row := range []struct {
-		lines   []string
-		line    int
-		applied api.Imported
-		state   string
-	}{
-		{
-			[]string{good, expired, bad, strings.Replace(expired, `"e"`, `"f"`, 1), worse}, 3,
-			api.Imported{Put: 1, Skipped: 1, Revision: 1}, `"a"="x"/1`,
-		},
-		{[]string{bad, good}, 1, api.Imported{}, ""},
-		{[]string{expired, bad}, 2, api.Imported{Skipped: 1}, ""},
-		{[]string{`{"key":"z","delete":true}`, worse, bad}, 2, api.Imported{}, ""},
-	} {
-		h, b := setUp()
-		a := askJSON(t, h, "POST", "/v1/kv", strings.Join(row.lines, "\n"), 404, nil)
-		p := problemOf(t, a)
-		outcome := api.OutcomeNotApplied
-		if row.applied.Put > 0 {
-			outcome = api.OutcomeApplied
-		}
-		if p.Code != api.CodeLeaseNotFound || p.Line != row.line || p.Outcome != outcome || p.Applied == nil {
-			t.Fatalf("%q: %s", row.lines, a.Body)
-		}
-		row.applied.Revision = p.Applied.Revision
-		if *p.Applied != row.applied || contents(b) != row.state ||
-			!strings.HasPrefix(p.Detail, fmt.Sprintf("line %d: the lease ", row.line)) {
-			t.Errorf("%q: %s, store %s", row.lines, a.Body, contents(b))
-		}
-		h, b = setUp()
-		a = askJSON(t, h, "POST", "/v1/kv?atomic", strings.Join(row.lines, "\n"), 404, nil)
-		if p := problemOf(t, a); p.Line != row.line || p.Outcome != api.OutcomeNotApplied || contents(b) != "" {
-			t.Errorf("atomic %q: %s, store %s", row.lines, a.Body, contents(b))
-		}
-		// A stored error is the same for every retry.
-		h, b = setUp()
-		first := ask(t, h, "POST", "/v1/kv", strings.Join(row.lines, "\n"), "Idempotency-Key: one")
-		b.do(kv.Command{Op: kv.OpRevoke, Lease: 1})
-		again := ask(t, h, "POST", "/v1/kv", strings.Join(row.lines, "\n"), "Idempotency-Key: one")
-		if first.Status != 404 || again.Status != 404 || first.Body != again.Body ||
-			again.Header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
-			t.Errorf("%d %s, then %d %s", first.Status, first.Body, again.Status, again.Body)
-		}
+
+	// A stored error is the same for every retry.
+	first := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
+	b.do(kv.Command{Op: kv.OpRevoke, Lease: 1})
+	again := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
+	if first.Status != 404 || again.Status != 404 || first.Body != again.Body ||
+		again.Header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
+		t.Errorf("%d %s, then %d %s", first.Status, first.Body, again.Status, again.Body)
 	}
 }
 
-// The line is also found in a later chunk.
+// The error names the lines of the rejected chunk, and the chunks before it are applied.
 func TestImportLeaseInSecondChunk(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	lines := strings.Split(importLines(1500), "\n")
 	lines[1300] = `{"key":"b","value":"x","lease":"7"}`
 	a := askJSON(t, h, "POST", "/v1/kv", strings.Join(lines, "\n"), 404, nil)
 	p := problemOf(t, a)
-	if p.Line != 1301 || *p.Applied != (api.Imported{Put: 1300, Revision: 1300}) || b.Changes().Revision() != 1300 {
+	if !strings.HasPrefix(p.Detail, "lines 1001 to 1500: ") || p.Outcome != api.OutcomeApplied {
+		t.Error(a.Body)
+	}
+	if p.Line != 1001 || *p.Applied != (api.Imported{Put: 1000, Revision: 1000}) || b.Changes().Revision() != 1000 {
 		t.Errorf("%s, revision %d", a.Body, b.Changes().Revision())
 	}
 }
