@@ -228,8 +228,7 @@ type Imported struct {
 	Tokens *RestoredTokens `json:"tokens,omitempty"` // only if a backup has unexpired tokens that the cluster lacked
 }
 
-// History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first. For
-// GET /v1/kv?history=N, it lists the changes in a range, without values.
+// History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first.
 type History struct {
 	Revision int64 `json:"revision"`
 	// CompactRevision is the latest revision whose changes are no longer available, or 0 if all are available.

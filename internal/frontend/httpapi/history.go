@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"slices"
 	"sort"
 	"time"
 
@@ -80,51 +79,6 @@ func (c *Call) longRead(run func() error) error {
 	}
 	defer c.api.exports.Release(principal)
 	return run()
-}
-
-// rangeHistory serves GET /v1/kv?history=N: the latest changes in a range, newest first and without values.
-func (c *Call) rangeHistory() error {
-	if err := c.rejectOptions("history", optLimit|optAfter|optCount|optKeys|optReverse|optDelimiter); err != nil {
-		return err
-	}
-	h, err := c.readHistory()
-	if err != nil {
-		return err
-	}
-	if c.read.Revision != 0 && c.read.Revision < h.Compacted() {
-		return beyondHistory(h)
-	}
-
-	latest := c.latestChanges(h)
-	p := c.startHistory(h)
-	p.entries(len(latest), func(i int) api.Entry {
-		latest[i].Time = h.Time(latest[i].ModRevision)
-		return latest[i]
-	})
-	p.buf = append(p.buf, ']', '}', '\n')
-	p.done()
-	return nil
-}
-
-// latestChanges returns the latest changes that the request selects, newest first.
-func (c *Call) latestChanges(h kv.History) []api.Entry {
-	o := &c.opt
-	last := cmp.Or(c.read.Revision, h.Revision())
-	noValues := func(kv.Event, int) (next, prev bool) { return false, false }
-
-	var latest []api.Entry
-	h.Scan(0, noValues, func(e kv.Event) bool {
-		if e.Revision > last {
-			return false
-		}
-		if o.wantsEvent(e.Deleted) && o.span.Contains(e.Entry.Key) {
-			latest = latest[max(0, len(latest)+1-o.history):] // drops the oldest change if the list is full
-			latest = append(latest, api.Entry{Key: e.Entry.Key, ModRevision: e.Revision, Deleted: e.Deleted})
-		}
-		return true
-	})
-	slices.Reverse(latest)
-	return latest
 }
 
 // checkProgress returns an error if a long read should end. Its duration depends on the size of the store, so by

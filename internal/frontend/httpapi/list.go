@@ -27,10 +27,6 @@ const maxPageBytes = 4 << 20
 func (c *Call) listKeys() error {
 	c.w.Header()["Vary"] = headerAccept
 	switch {
-	case c.opt.has(optHistory):
-		return c.longRead(c.rangeHistory)
-	case c.opt.has(optEvents):
-		return badRequest("query option events requires history")
 	case c.wantsNDJSON():
 		return c.serveExport()
 	case c.opt.isOn(optCount):

@@ -250,7 +250,7 @@ func (c *Call) checkConflicts() error {
 		return both("revision or at", "change")
 	case o.isOn(optRestore) && o.has(optRevision|optChange):
 		return both("restore", "revision, at or change")
-	case o.has(optRevision) && o.has(optHistory) && c.route.path != "/v1/kv":
+	case o.has(optRevision) && o.has(optHistory):
 		return both("revision", "history")
 	case o.isOn(optTokens) && !o.isOn(optRestore) && !c.isExport():
 		return badRequest("query option tokens needs an export (Accept: application/x-ndjson) or restore=true")

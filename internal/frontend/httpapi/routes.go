@@ -47,7 +47,7 @@ func newRoutes(classic Routes) []route {
 		{methods: "GET, HEAD", path: "/v1/kv/{key}", takes: read | optHistory, serve: (*Call).getKey},
 		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*Call).putKey},
 		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*Call).deleteKey},
-		{methods: "GET, HEAD", path: "/v1/kv", takes: list | optHistory | optEvents | optTokens, serve: (*Call).listKeys},
+		{methods: "GET, HEAD", path: "/v1/kv", takes: list | optTokens, serve: (*Call).listKeys},
 		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | restore | optTokens | optIdempotency, serve: (*Call).importKeys},
 		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
 		{methods: "GET", path: "/v1/changes", takes: changes, serve: (*Call).listChanges},

@@ -52,19 +52,6 @@ func TestRevisionTimes(t *testing.T) {
 
 		GET /v1/kv/a/gone?history=1
 		200 ~ "deleted":true,"time":"2026-01-02T14:00:10Z"}]
-
-		GET /v1/kv?prefix=a/&history=2
-		200 ~ [{"key":"a/new","mod_revision":9,"time":"2026-01-02T14:00:12Z"},
-		  ... {"key":"a/same","mod_revision":8,"time":"2026-01-02T14:00:11Z"}]
-
-		GET /v1/kv?prefix=a/s&history=9&events=delete
-		200 ~ [{"key":"a/same","mod_revision":6,"deleted":true,"time":"2026-01-02T14:00:10Z"}]
-
-		GET /v1/kv?history=1&revision=6&events=put
-		200 ~ [{"key":"a/lock","mod_revision":5,
-
-		GET /v1/kv?events=put
-		400
 	`)
 	b.do(kv.Command{Op: kv.OpDropHistory, Revision: 6})
 	runScenario(t, addr, b, `
