@@ -312,8 +312,7 @@ const (
 	fieldLease
 	fieldSpan
 	fieldTxn
-	fieldAdvance // without Advance.Renewed
-	fieldRenewed
+	fieldAdvance
 	fieldChecksum
 	fieldRevision
 	fieldHistoryLimits
@@ -343,8 +342,6 @@ func (cmd *Command) codeField(c *coder, f field) {
 		}
 	case fieldAdvance:
 		cmd.Advance.code(c)
-	case fieldRenewed:
-		cmd.Advance.codeRenewed(c)
 	case fieldChecksum:
 		if present(c, &cmd.Checksum) {
 			cmd.Checksum.code(c)
@@ -404,6 +401,7 @@ func (a *ClockAdvance) code(c *coder) {
 	number(c, &a.Wall)
 	number(c, &a.Seen)
 	number(c, &a.Term)
+	a.codeRenewed(c)
 }
 
 // codeRenewed codes the distances between the IDs, which take fewer bytes.

@@ -161,8 +161,7 @@ func TestGoldenBatch(t *testing.T) {
 			{Op: OpAuth, Auth: &AuthChange{GrantPermission, "u", "r", Grant{"a", true, "c", false}, "s", [32]byte{1}, "b", true}},
 		}},
 		"batch-v1-renew.hex": {Commands: []Command{
-			{Op: OpAdvanceAndRenew, Advance: ClockAdvance{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
-			{Op: OpAdvanceAndRenew},
+			{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
 			{Op: OpCredentialsChanged, Credentials: CheckedCredentials{Secret: 1<<64 - 1, Version: 300}},
 		}},
 		"batch-v1-checksum.hex": {Commands: []Command{
@@ -540,14 +539,13 @@ func TestAppendCommandOmitsUnusedFields(t *testing.T) {
 		}}}, Advance: ClockAdvance{1, 2, 3, 4, []int64{5}},
 	}
 	for op, want := range map[Op]Command{
-		OpDelete:          {Op: OpDelete, Key: "k", If: full.If, Wall: 8},
-		OpDeleteRange:     {Op: OpDeleteRange, Span: full.Span, Wall: 8},
-		OpTxn:             {Op: OpTxn, Wall: 8, Txn: &Txn{Then: []TxnOp{{Op: OpDeleteRange}}}},
-		OpGrant:           {Op: OpGrant, TTL: full.TTL, Lease: 7, Wall: 8},
-		OpKeepAlive:       {Op: OpKeepAlive, TTL: full.TTL, Lease: 7, Wall: 8},
-		OpRevoke:          {Op: OpRevoke, Lease: 7, Wall: 8},
-		OpAdvanceClock:    {Op: OpAdvanceClock, Advance: ClockAdvance{Clock: 1, Wall: 2, Seen: 3, Term: 4}},
-		OpAdvanceAndRenew: {Op: OpAdvanceAndRenew, Advance: full.Advance},
+		OpDelete:       {Op: OpDelete, Key: "k", If: full.If, Wall: 8},
+		OpDeleteRange:  {Op: OpDeleteRange, Span: full.Span, Wall: 8},
+		OpTxn:          {Op: OpTxn, Wall: 8, Txn: &Txn{Then: []TxnOp{{Op: OpDeleteRange}}}},
+		OpGrant:        {Op: OpGrant, TTL: full.TTL, Lease: 7, Wall: 8},
+		OpKeepAlive:    {Op: OpKeepAlive, TTL: full.TTL, Lease: 7, Wall: 8},
+		OpRevoke:       {Op: OpRevoke, Lease: 7, Wall: 8},
+		OpAdvanceClock: {Op: OpAdvanceClock, Advance: full.Advance},
 	} {
 		full.Op = op
 		var got Batch

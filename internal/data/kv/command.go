@@ -39,7 +39,7 @@ type Command struct {
 	Wall    int64
 	Span    Span         // OpDeleteRange
 	Txn     *Txn         // OpTxn
-	Advance ClockAdvance // OpAdvanceClock, OpAdvanceAndRenew
+	Advance ClockAdvance // OpAdvanceClock
 	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op that has a sender (see
 	// operation.noSender). Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
@@ -260,7 +260,7 @@ type ClockAdvance struct {
 	Seen  uint64 // index of the last entry that the proposer had applied
 	Term  uint64 // the proposer's raft term; the caller must not Apply the advance in an entry of another term
 
-	Renewed []int64 // only for OpAdvanceAndRenew: leases that the leader has renewed in memory, ascending
+	Renewed []int64 // leases that the leader has renewed in memory, ascending
 }
 
 // IdempotencyKey makes a command idempotent. Only the first command with a Key is executed; later ones return

@@ -238,7 +238,7 @@ func TestOldEpochs(t *testing.T) {
 func TestRenewalInMemoryDuringAnother(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(10*time.Second, 0))
-	apply(t, s, Command{Op: OpAdvanceAndRenew, Advance: ClockAdvance{Clock: 1000, Renewed: []int64{1}}})
+	apply(t, s, Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: 1000, Renewed: []int64{1}}})
 	wantLease(t, s, Lease{ID: 1, TTL: 10 * time.Second, Expires: 10_000})
 }
 

@@ -126,7 +126,7 @@ func (m *machine) drawIf(t *rapid.T, key string) (p Precondition) {
 func (m *machine) drawCommand(t *rapid.T) Command {
 	c := Command{Op: rapid.SampledFrom([]Op{
 		OpPut, OpPut, OpPut, OpPut, OpDelete, OpDelete, OpDeleteRange, OpTxn, OpTxn,
-		OpGrant, OpKeepAlive, OpRevoke, OpAdvanceClock, OpAdvanceClock, OpAdvanceAndRenew,
+		OpGrant, OpKeepAlive, OpRevoke, OpAdvanceClock, OpAdvanceClock, OpAdvanceClock,
 		OpBumpRevision, OpLimitHistory, OpCompact, OpDropHistory, OpEraseHistory,
 	}).Draw(t, "op")}
 	switch c.Op {
@@ -160,9 +160,9 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))
 		c.Lease = m.lease(t)
-	case OpAdvanceClock, OpAdvanceAndRenew:
+	case OpAdvanceClock:
 		c.Advance = m.drawAdvance(t)
-		if c.Op == OpAdvanceAndRenew {
+		if rapid.IntRange(0, 2).Draw(t, "renews") == 0 {
 			for id := range int64(8) {
 				if rapid.IntRange(0, 3).Draw(t, "renewed") == 0 {
 					c.Advance.Renewed = append(c.Advance.Renewed, id+1)

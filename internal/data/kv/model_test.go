@@ -197,7 +197,7 @@ func (m *model) run(c *Command) Result {
 		return m.leaseResult(m.grant(c.TTL, c.Wall, false))
 	case OpCompact, OpDropHistory, OpEraseHistory:
 		return m.shorten(c.Op, min(c.Revision, m.revision))
-	case OpAdvanceClock, OpAdvanceAndRenew:
+	case OpAdvanceClock:
 		return m.advanceClock(&c.Advance)
 	case OpLimitHistory:
 		m.limits = *c.Limits

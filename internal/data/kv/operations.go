@@ -14,7 +14,7 @@ const (
 	OpGrant              Op = 5  // create a lease with the given TTL
 	OpKeepAlive          Op = 6  // renew Lease, and change its TTL unless the given one is 0
 	OpRevoke             Op = 7  // end Lease and delete its keys, at one revision
-	OpAdvanceClock       Op = 8  // move the lease clock forward as specified in Advance
+	OpAdvanceClock       Op = 8  // move the lease clock forward and renew leases, as specified in Advance
 	OpChecksum           Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
 	OpBumpRevision       Op = 11 // skip the revisions up to Revision, with all history, and the IDs up to Lease
 	OpCreateToken        Op = 12 // create Token
@@ -23,7 +23,6 @@ const (
 	OpCompact            Op = 15 // hide the history before Revision from etcd's API
 	OpUpdateToken        Op = 16 // change the token with the name in Key by Update
 	OpDropHistory        Op = 17 // drop the history up to Revision
-	OpAdvanceAndRenew    Op = 18 // like OpAdvanceClock, but renew leases first
 	OpCredentialsChanged Op = 19 // refuse the commands whose credentials were checked earlier
 	OpRestoreTokens      Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
 	OpAuth               Op = 21 // change users or roles as specified in Auth
@@ -242,18 +241,6 @@ var operations = [...]operation{
 		grows:    never,
 		estimate: noKeysOrLeases,
 		execute:  (*State).dropHistory,
-		subject:  noSubject,
-	},
-	OpAdvanceAndRenew: {
-		name:     "advance clock and renew leases",
-		level:    1,
-		fields:   []field{fieldAdvance, fieldRenewed},
-		noSender: true,
-		validate: validateAdvance,
-		allowed:  noTokenMay,
-		grows:    never,
-		estimate: noKeysOrLeases,
-		execute:  (*State).advanceClock,
 		subject:  noSubject,
 	},
 	OpCredentialsChanged: {

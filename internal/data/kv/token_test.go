@@ -287,7 +287,7 @@ func (m *machine) revocation(t *rapid.T) {
 				credentials{now.Principal, byFile, math.MaxInt64}, credentials{"", byFile, math.MaxInt64})
 		}
 		c, with, before := m.drawCommand(t), rapid.SampledFrom(sent).Draw(t, "credentials"), s.Hash()
-		if c.Op == OpAdvanceClock || c.Op == OpAdvanceAndRenew || c.Op == OpLimitHistory || c.Op == OpDropHistory {
+		if c.Op == OpAdvanceClock || c.Op == OpLimitHistory || c.Op == OpDropHistory {
 			continue // clients do not send these
 		}
 		c.By, c.Credentials = with.by, with.checked

@@ -7,8 +7,7 @@ import "pontoon/internal/data/kv"
 func Allows(b *kv.Batch, term uint64) bool {
 	for i := range b.Commands {
 		c := &b.Commands[i]
-		isAdvance := c.Op == kv.OpAdvanceClock || c.Op == kv.OpAdvanceAndRenew
-		if isAdvance && c.Advance.Term != term {
+		if c.Op == kv.OpAdvanceClock && c.Advance.Term != term {
 			return false
 		}
 	}

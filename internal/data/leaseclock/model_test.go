@@ -57,7 +57,7 @@ func (c *cluster) proposeAdvance() {
 	r.Wall, r.Unfinished = c.state.LastAdvance()
 	c.advancer.Note(&r, c.now)
 	if advance, due := c.advancer.NextAdvance(&r, c.term, c.now); due {
-		c.pending = append(c.pending, func() { c.apply(kv.Command{Op: kv.OpAdvanceAndRenew, Advance: advance}) })
+		c.pending = append(c.pending, func() { c.apply(kv.Command{Op: kv.OpAdvanceClock, Advance: advance}) })
 	}
 }
 

@@ -34,9 +34,6 @@ func (r *Rules) advanceClock() {
 	}
 
 	command := kv.Command{Op: kv.OpAdvanceClock, Advance: advance}
-	if len(advance.Renewed) > 0 {
-		command.Op = kv.OpAdvanceAndRenew
-	}
 	// The entry is never proposed again, so it needs no batch ID: member, incarnation and seq are zero.
 	entry := kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))
 	if !r.proposeOwn(entry) {

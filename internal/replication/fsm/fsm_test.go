@@ -548,7 +548,7 @@ func TestSnapshotsFollowTheChanges(t *testing.T) {
 		"transaction":  {{Op: kv.OpTxn, Txn: txn}},
 		"range delete": {{Op: kv.OpDeleteRange}},
 		"revocation":   {{Op: kv.OpRevoke, Lease: 1}},
-		"renewals":     {{Op: kv.OpAdvanceAndRenew, Advance: kv.ClockAdvance{Term: 1, Renewed: leases}}},
+		"renewals":     {{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Term: 1, Renewed: leases}}},
 	} {
 		for limit, want := range map[int64]int{keys: 1, keys + 1: 0} {
 			f, snapshots := newTestFSM()
