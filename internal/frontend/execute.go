@@ -51,6 +51,7 @@ var rejections = map[kv.Refusal]error{
 	kv.NotRefused:            nil,
 	kv.RefusedCondition:      errs.Precondition,
 	kv.RefusedNoLease:        errs.LeaseNotFound,
+	kv.RefusedLeaseExists:    errs.LeaseExists,
 	kv.RefusedTooLarge:       errs.ReadsTooMuch,
 	kv.RefusedMismatch:       errs.IdempotencyMismatch,
 	kv.RefusedExpired:        errs.IdempotencyExpired,

@@ -26,6 +26,8 @@ var (
 		"split the value into several keys, or raise --max-value-bytes on every member")
 	Precondition = New(api.CodePreconditionFailed, "Precondition failed", "the precondition does not hold",
 		"read the key again, then retry with the current ETag")
+	LeaseExists = New(api.CodeBadRequest, "Lease exists", "a lease with this ID already exists",
+		"choose another ID, or let the cluster assign one")
 	LeaseNotFound = New(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
 		"it has expired, was deleted, never existed, or belongs to another token; create a new one with POST /v1/leases")
 	ReadsTooMuch = New(api.CodeTooLarge, "Transaction reads too much",

@@ -15,6 +15,7 @@ func TestDeclarations(t *testing.T) {
 		KeyTooLong:             "414 key_too_long not_applied",
 		TooLarge:               "413 too_large not_applied",
 		Precondition:           "412 precondition_failed not_applied",
+		LeaseExists:            "400 bad_request not_applied",
 		LeaseNotFound:          "404 lease_not_found not_applied",
 		ExceedsMemory:          "413 too_large not_applied",
 		ReadsTooMuch:           "413 too_large not_applied",

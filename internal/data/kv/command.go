@@ -285,7 +285,7 @@ const (
 	RefusedExpired          Refusal = 5  // the idempotency key was used, but the result is no longer stored
 	RefusedTooManyResults   Refusal = 6  // no space to store another result for an idempotency key
 	RefusedForbidden        Refusal = 7  // the token lacks a right, or no longer exists (State.Allowed)
-	RefusedExists           Refusal = 8  // a token with this name or a lease with this ID already exists
+	RefusedExists           Refusal = 8  // a token, user or role with this name already exists
 	RefusedTooManyTokens    Refusal = 9  // there are already MaxTokens tokens
 	RefusedLastToken        Refusal = 10 // otherwise nobody could create tokens any more
 	RefusedQuota            Refusal = 11 // the command would exceed the Limits of its sender
@@ -294,6 +294,7 @@ const (
 	RefusedNoRole           Refusal = 14 // the role does not exist
 	RefusedTooManyGrants    Refusal = 15 // the user or role would exceed MaxRoles, MaxRoleGrants or MaxTokenSize
 	RefusedUserQuota        Refusal = 16 // a token cannot both be a user and have Limits
+	RefusedLeaseExists      Refusal = 17 // a lease with this ID already exists
 )
 
 // Result is the result of one Command.

@@ -202,7 +202,7 @@ func (s *State) leaseResult(id int64) Result {
 
 func (s *State) grant(c *Command, index uint64) Result {
 	if s.leases.has(c.Lease) {
-		return s.refuse(RefusedExists)
+		return s.refuse(RefusedLeaseExists)
 	}
 	return s.leaseResult(s.leases.grant(c.Lease, c.TTL, c, index, false))
 }

@@ -411,7 +411,7 @@ func TestChosenLeaseID(t *testing.T) {
 	as := func(id int64) Command { return Command{Op: OpGrant, TTL: time.Second, Lease: id} }
 	r := apply(t, s, as(2), as(1<<63-1), as(2), grant(time.Second, 0), grant(time.Second, 0), as(1))
 	for i, want := range []int64{2, 1<<63 - 1, 0, 1, 3, 0} {
-		if want == 0 && (r[i].Refused != RefusedExists || r[i].Lease != nil) || want != 0 && r[i].Lease.ID != want {
+		if want == 0 && (r[i].Refused != RefusedLeaseExists || r[i].Lease != nil) || want != 0 && r[i].Lease.ID != want {
 			t.Errorf("%d: %+v, want lease %d", i, r[i], want)
 		}
 	}

@@ -189,7 +189,7 @@ func (m *model) run(c *Command) Result {
 		return m.txn(c)
 	case OpGrant:
 		if _, taken := m.leases[c.Lease]; taken {
-			return Result{Revision: m.revision, Refused: RefusedExists}
+			return Result{Revision: m.revision, Refused: RefusedLeaseExists}
 		}
 		if c.Lease != 0 {
 			return m.leaseResult(m.grantAs(c.Lease, c.TTL, c.Wall, false))

@@ -390,7 +390,7 @@ var errorTable = []struct{ err, answer error }{
 	{errs.Precondition, rpctypes.ErrGRPCKeyNotFound}, // a put that keeps the value or lease of a missing key
 	{errs.Forbidden, rpctypes.ErrGRPCPermissionDenied},
 	{errs.LeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
-	{errs.TokenExists, rpctypes.ErrGRPCLeaseExist}, // package kv has one result for both (kv.RefusedExists)
+	{errs.LeaseExists, rpctypes.ErrGRPCLeaseExist},
 	{errs.Compacted, rpctypes.ErrGRPCCompacted},
 	{errs.FutureRevision, rpctypes.ErrGRPCFutureRev},
 }
