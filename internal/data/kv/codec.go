@@ -378,7 +378,6 @@ func (cmd *Command) codeRequest(c *coder) {
 	number(c, &cmd.Credentials.Secret)
 	number(c, &cmd.Credentials.Version)
 	number(c, &cmd.Wall)
-	number(c, &cmd.IfRevision)
 	if present(c, &cmd.IdempotencyKey) {
 		cmd.IdempotencyKey.code(c)
 	}

@@ -80,7 +80,7 @@ func goldenOps() Batch {
 		{Op: OpDelete, Key: "a", IdempotencyKey: once(strings.Repeat("o", MaxIdempotencyKey), 1)},
 		{Op: OpDeleteRange},
 		{Op: OpDeleteRange, Span: Prefix("b/"), IdempotencyKey: once("range", 2)},
-		{Op: OpTxn, Txn: &Txn{}, IfRevision: 300},
+		{Op: OpTxn, Txn: &Txn{}},
 		{Op: OpTxn, Wall: wall, IdempotencyKey: once("txn", 3), Txn: &Txn{
 			If: []Compare{
 				{Key: "a", Target: TargetModRevision, Op: Equal, Number: 300},

@@ -43,9 +43,6 @@ type Command struct {
 	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op that has a sender (see
 	// operation.noSender). Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
-	// IfRevision, unless it is 0, is the store revision that the command requires. At any other revision, the result is
-	// RefusedCondition. It is valid for the same ops as IdempotencyKey.
-	IfRevision int64
 
 	Checksum *Checksum      // OpChecksum
 	Revision int64          // OpBumpRevision, OpCompact, OpDropHistory, OpEraseHistory: from 0 to 2^60
@@ -165,9 +162,8 @@ type Txn struct {
 	If   []Compare
 	Then []TxnOp
 	Else []TxnOp
-	// SeparateRevisions gives every put, delete and nested transaction in Then a revision of its own,
-	// if it changes something. A key can then occur any number of times. It is for imports and
-	// mirroring, and cannot be combined with gets or Else.
+	// SeparateRevisions gives every operation in Then a revision of its own, if it changes something. A key can then
+	// occur any number of times. It is for imports, and cannot be combined with gets, nested transactions or Else.
 	SeparateRevisions bool
 	// CountsOnly omits TxnResult.Ops.
 	CountsOnly bool
@@ -230,9 +226,7 @@ type TxnOp struct {
 	KeysOnly bool // OpGet: omit the values
 	Txn      *Txn // OpTxn: without SeparateRevisions and CountsOnly
 
-	// State.plan sets these fields.
-	holds  bool // OpTxn: whether its comparisons hold
-	nested bool // the operation belongs to a nested transaction
+	holds bool // OpTxn: whether its comparisons hold; set by State.plan
 }
 
 // SingleKey returns the span that contains only key.
@@ -278,7 +272,7 @@ type Refusal uint8
 // Reasons. The numbers are part of the snapshot format, because results are stored.
 const (
 	NotRefused              Refusal = 0
-	RefusedCondition        Refusal = 1  // If or IfRevision is not met, or a put should keep parts of an absent key
+	RefusedCondition        Refusal = 1  // If is not met, or a put should keep parts of an absent key
 	RefusedNoLease          Refusal = 2  // the lease does not exist
 	RefusedTooLarge         Refusal = 3  // the transaction would read too much
 	RefusedMismatch         Refusal = 4  // the idempotency key was used for a different command

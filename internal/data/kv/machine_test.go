@@ -197,8 +197,6 @@ func (m *machine) drawTxn(t *rapid.T) *Txn {
 	txn.Then = m.drawBranch(t, txn.SeparateRevisions, 0)
 	if !txn.SeparateRevisions {
 		txn.Else = m.drawBranch(t, false, 0)
-	} else if nested := inside(m.drawBranch(t, false, 1)...); !nested.Txn.has(func(o Op) bool { return o == OpGet }) {
-		txn.Then = slices.Insert(txn.Then, len(txn.Then)/2, nested)
 	}
 	txn.If = m.drawCompares(t)
 	return txn

@@ -447,19 +447,13 @@ func (m *model) txn(c *Command) Result {
 		before = maps.Clone(m.entries)
 		puts = out.Put
 	}
-	end := 0 // of the current operation of t, with its nested operations
 	for i := range ops {
-		if i == end {
-			if end++; ops[i].Op == OpTxn {
-				end += len(taken(ops[i].Txn, holds))
-			}
-		}
 		r := m.txnOp(&ops[i], c.Wall, out)
 		r.Existed = r.Existed || holds[ops[i].Txn]
 		if !t.CountsOnly {
 			out.Ops = append(out.Ops, r)
 		}
-		if t.SeparateRevisions && i+1 == end {
+		if t.SeparateRevisions {
 			finishRevision()
 		}
 	}

@@ -167,11 +167,8 @@ func (s *State) run(c *Command, index uint64) Result {
 	return s.executeWithinLimits(c, index)
 }
 
-// execute performs the operation of a command, unless the command requires another store revision.
+// execute performs the operation of a command.
 func (s *State) execute(c *Command, index uint64) Result {
-	if c.IfRevision != 0 && c.IfRevision != s.revision {
-		return s.refuse(RefusedCondition)
-	}
 	return c.operation().execute(s, c, index)
 }
 

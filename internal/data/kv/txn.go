@@ -34,7 +34,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 	}
 
 	for i := range ops {
-		if t.SeparateRevisions && !ops[i].nested {
+		if t.SeparateRevisions {
 			s.finishRevision(c.author()) // the previous operation
 		}
 		r := run.op(&ops[i])
@@ -109,10 +109,7 @@ func (s *State) plan(t *Txn) (holds bool, ops []TxnOp) {
 			o.holds, inside = s.plan(o.Txn)
 		}
 		all = append(all, o)
-		for _, o := range inside {
-			o.nested = true
-			all = append(all, o)
-		}
+		all = append(all, inside...)
 	}
 	return holds, all
 }

@@ -209,13 +209,6 @@ func TestReadOnlyTxn(t *testing.T) {
 	if want := apply(t, s, reads)[0]; !reflect.DeepEqual(got, want) {
 		t.Errorf("\n got %+v\nwant %+v", got, want)
 	}
-	for revision, want := range map[int64]Refusal{v.Revision(): NotRefused, v.Revision() - 1: RefusedCondition} {
-		conditional := reads
-		conditional.IfRevision = revision
-		if got := v.Txn(&conditional); !conditional.ReadOnly() || got.Refused != want {
-			t.Errorf("if the revision is %d: %+v; ReadOnly returns %v", revision, got, conditional.ReadOnly())
-		}
-	}
 	large := Command{Op: OpTxn, Txn: &Txn{}}
 	apply(t, s, put("large", strings.Repeat("v", MaxTxnReadBytes/2+1)))
 	large.Txn.Then = []TxnOp{opGet(SingleKey("large")), opGet(SingleKey("large"))}
@@ -377,7 +370,7 @@ func TestValidate(t *testing.T) {
 		"long start in a get":               then(opGet(Span{Start: long + "k"})),
 		"get in an import":                  txn(Txn{SeparateRevisions: true, Then: []TxnOp{opGet(Span{})}}),
 		"else in an import":                 txn(Txn{SeparateRevisions: true, Else: putA}),
-		"nested get in an import":           txn(Txn{SeparateRevisions: true, If: is, Then: []TxnOp{inside(opGet(Span{}))}}),
+		"transaction in an import":          txn(Txn{SeparateRevisions: true, If: is, Then: []TxnOp{inside(putA...)}}),
 		"invalid put in an import":          txn(Txn{SeparateRevisions: true, Then: []TxnOp{opPut("", "")}}),
 	} {
 		if err := (&Batch{Commands: []Command{put("a", ""), c}}).validate(); err == nil {

@@ -260,9 +260,9 @@ func (t *Txn) validate() error {
 		}
 	}
 
-	isGet := func(o Op) bool { return o == OpGet }
-	if t.SeparateRevisions && (len(t.Else) > 0 || t.has(isGet)) {
-		return errors.New("separate revisions cannot be combined with gets or else")
+	isGetOrTxn := func(o Op) bool { return o == OpGet || o == OpTxn }
+	if t.SeparateRevisions && (len(t.Else) > 0 || t.has(isGetOrTxn)) {
+		return errors.New("separate revisions cannot be combined with gets, nested transactions or else")
 	}
 	return nil
 }
