@@ -1,5 +1,5 @@
 // Package examples has a client program for each of several languages. `pontoon help LANGUAGE` and the console show
-// them with the addresses of the cluster. They need no other packages, so users can copy them.
+// them with the addresses of the cluster. The Go program uses package client; the others need no libraries.
 package examples
 
 import (
@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-//go:embed pontoon.sh pontoon.py pontoon.mjs Pontoon.java go/pontoon.go
+//go:embed pontoon.sh pontoon.py pontoon.mjs go/pontoon.go
 var files embed.FS
 
 // Endpoints are the addresses in the text of each program. Replace them with those of a cluster.
@@ -33,7 +33,6 @@ func Programs() []Program {
 		{"curl", []string{"sh", "bash", "shell"}, "pontoon.sh", "bash pontoon.sh", ""},
 		{"Python", []string{"py", "python3"}, "pontoon.py", "python3 pontoon.py", ""},
 		{"JavaScript", []string{"js", "node", "nodejs"}, "pontoon.mjs", "node pontoon.mjs", ""},
-		{"Java", nil, "Pontoon.java", "java Pontoon.java", ""},
 		{"Go", []string{"golang"}, "pontoon.go", "go run pontoon.go", ""},
 	}
 	for i := range all {

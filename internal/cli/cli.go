@@ -300,8 +300,8 @@ func helpCommand(root *cobra.Command) *cobra.Command {
 		Long: `Show the help for a command or, without an argument, list all commands. With flags, list the
 flags of a member.
 
-With curl, python, javascript, java or go, print a complete client program, which reads, watches and
-locks keys. It contains the addresses in --endpoints, and its first lines explain how to use it.`,
+With curl, python, javascript or go, print a complete client program, which reads, writes and
+watches keys. It contains the addresses in --endpoints, and its first lines explain how to use it.`,
 		Example: "  pontoon help recover\n  pontoon help python > pontoon.py",
 	}
 	o := connectionOptions(c)

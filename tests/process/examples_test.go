@@ -24,27 +24,25 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// exampleCommand returns the command that runs the example program for a language, and compiles the program if
-// necessary. It skips the test if the language is not installed.
+// exampleScripts returns the example programs that implement retries, watches and locks themselves. The Go program
+// leaves these to package client.
+func exampleScripts() []examples.Program {
+	return slices.DeleteFunc(examples.Programs(), func(p examples.Program) bool { return p.Language == "Go" })
+}
+
+// exampleCommand returns the command that runs the example script for a language. It skips the test if the language is
+// not installed.
 func exampleCommand(t *testing.T, language string) []string {
 	t.Helper()
 	source, err := filepath.Abs("../../examples")
 	harness.Must(t, err)
-	dir := t.TempDir()
 	command := map[string][]string{
 		"curl":       {"bash", source + "/pontoon.sh"},
 		"Python":     {"python3", source + "/pontoon.py"},
 		"JavaScript": {"node", source + "/pontoon.mjs"},
-		"Java":       {"java", "-XX:TieredStopAtLevel=1", "-cp", dir, "Pontoon"},
-		"Go":         {dir + "/example"},
 	}[language]
-	switch language {
-	case "curl":
+	if language == "curl" {
 		harness.Need(t, "curl")
-	case "Java":
-		harness.RunTool(t, "javac", "--release", "11", "-d", dir, source+"/Pontoon.java")
-	case "Go":
-		harness.RunTool(t, "go", "build", "-o", command[0], source+"/go/pontoon.go")
 	}
 	harness.Need(t, command[0])
 	return command
@@ -64,7 +62,7 @@ func TestExamples(t *testing.T) {
 	s.Procs[2].Put("app/greeting", "hellö")
 	shared := t.TempDir()
 	t.Run("languages", func(t *testing.T) {
-		for _, p := range examples.Programs() {
+		for _, p := range exampleScripts() {
 			t.Run(p.Language, func(t *testing.T) {
 				t.Parallel()
 				example := exampleCommand(t, p.Language)
@@ -104,7 +102,7 @@ func TestExamplesWrite(t *testing.T) {
 	s, endpoints := clusterWithMemberDown(t)
 	member := s.Procs[2]
 	env := []string{"PONTOON_ENDPOINTS=" + strings.Join(endpoints, ",")}
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			example := exampleCommand(t, program.Language)
 			run := func(exitCode int, args ...string) {
@@ -166,7 +164,7 @@ func TestExamplesResume(t *testing.T) {
 			want += message + "\n"
 		}
 	}
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			t.Parallel()
 			var requests atomic.Int32
@@ -203,7 +201,7 @@ func TestExamplesWatchFailsOver(t *testing.T) {
 		fmt.Fprint(w, text)
 		w.(http.Flusher).Flush()
 	}
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			t.Parallel()
 			example := exampleCommand(t, program.Language)
@@ -257,7 +255,7 @@ func TestExamplesWatchWarns(t *testing.T) {
 		200, 410, 200, // not an outage, because one member responds
 		503, 200, // the second outage
 	}
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			t.Parallel()
 			var requests atomic.Int32
@@ -295,7 +293,7 @@ func TestExamplesClosedPipe(t *testing.T) {
 	env := []string{"PONTOON_ENDPOINTS=" + member.URL}
 	// The program starts when the pipe is already closed, because yes runs until then.
 	const pipeline = `{ yes 2>/dev/null; "$@"; } | true; exit "${PIPESTATUS[0]}"`
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			t.Parallel()
 			example := exampleCommand(t, program.Language)
@@ -312,7 +310,7 @@ func TestExamplesClosedPipe(t *testing.T) {
 // If a lock is lost, its command is killed.
 func TestExamplesLostLock(t *testing.T) {
 	t.Parallel()
-	for _, p := range examples.Programs() {
+	for _, p := range exampleScripts() {
 		t.Run(p.Language, func(t *testing.T) {
 			t.Parallel()
 			member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -346,7 +344,7 @@ func TestExamplesCommandKilled(t *testing.T) {
 		}
 	}
 	check(t, []string{s.Binary}, "lock", "job", "--")
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			check(t, exampleCommand(t, program.Language), "lock", program.Language)
 		})
@@ -358,7 +356,7 @@ func TestExamplesTerminated(t *testing.T) {
 	t.Parallel()
 	s := harness.StartCluster(t, 1)
 	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL + "/"} // the programs must remove the slash
-	for _, p := range examples.Programs() {
+	for _, p := range exampleScripts() {
 		t.Run(p.Language, func(t *testing.T) {
 			lock := runExample(t, exampleCommand(t, p.Language), env, "lock", p.Language, "sh", "-c", "echo $$; exec sleep 100")
 			poll.Until(t, "the command to start", func() bool { return lock.Stdout() != "" })
@@ -382,7 +380,7 @@ func TestExamplesWithToken(t *testing.T) {
 	s.Start(1)
 	ca, token := harness.WriteFile(t, s.Dir, "ca.pem", s.Output("ca", "--secret-file", secret)), s.RootToken(secret)
 	env := []string{"PONTOON_ENDPOINTS=" + harness.Address(s.Procs[1].URL), "PONTOON_CA=" + ca}
-	for _, program := range examples.Programs() {
+	for _, program := range exampleScripts() {
 		t.Run(program.Language, func(t *testing.T) {
 			example := exampleCommand(t, program.Language)
 			for token, want := range map[string]int{token: 3, "ptn_x": 1} {
@@ -397,6 +395,31 @@ func TestExamplesWithToken(t *testing.T) {
 			poll.Until(t, "the watch to start", func() bool { return strings.Contains(watch.Stdout(), `"initial":true`) })
 		})
 	}
+}
+
+// The commands in the header of the Go program work in a new directory, with TLS and a token, even though the first
+// endpoint is down.
+func TestGoExample(t *testing.T) {
+	t.Parallel()
+	s := harness.NewCluster(t, 1)
+	secret := s.NewSecret()
+	s.Start(1)
+	env := []string{
+		"PONTOON_ENDPOINTS=127.0.0.1:1," + harness.Address(s.Procs[1].URL),
+		"PONTOON_CA=" + harness.WriteFile(t, s.Dir, "ca.pem", s.Output("ca", "--secret-file", secret)),
+		"PONTOON_TOKEN=" + s.RootToken(secret),
+	}
+	clone, err := filepath.Abs("../..")
+	harness.Must(t, err)
+	dir := t.TempDir()
+	program := s.Output("help", "go")
+	harness.WriteFile(t, dir, "pontoon.go", program)
+
+	commands := harness.Submatches(`(?m)^//\t(.+)$`, program)
+	script := strings.ReplaceAll(strings.Join(commands, "\n"), "$HOME/pontoon", `"$1"`)
+	shell := harness.Run(t, harness.Command(dir, env, "sh", "-ec", script, "sh", clone))
+	want := "blue\nput app/color blue\n"
+	poll.Until(t, "the output of get and watch", func() bool { return shell.Stdout() == want })
 }
 
 // The examples of package client work, even though a member is down.

@@ -20,7 +20,8 @@ export async function openHelp() {
   const show = ({file, run, text}, chosen) => {
     for (const button of buttons) button.ariaPressed = button === chosen;
     setText($('usage'), text.replace(endpoints, urls));
-    setText($('run'), `Save it as ${file}, and run it: ${ca}${run} get ${keyText(exampleKey())}`);
+    const command = `${ca}${run} get ${keyText(exampleKey())}`;
+    setText($('run'), `Save it as ${file}, check its first lines for requirements, and run it: ${command}`);
   };
   const buttons = programs.map(program =>
     el('button', {type: 'button', onclick: event => show(program, event.target)}, program.language),
