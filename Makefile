@@ -68,8 +68,8 @@ bench: ## run the benchmarks BENCH (all) in PKG
 
 prepare-release: generate pictures release-data ## update all generated files that a release must contain
 
-release: ## build the last commit into dist/: archives, packages, checksums, an SBOM and provenance; COSIGN_KEY signs them
-	go run -C tools ./release
+release: ## build the last commit into dist/: archives, packages and checksums; COSIGN_KEY signs them
+	VERSION=$(VERSION) tools/release.sh
 
 release-data: ## save a data directory of this version, which all later versions must read
 	@test -z "$$(git tag --list v$(VERSION))" || { echo '$(VERSION) is already tagged: set a new version in main.go' >&2; exit 2; }

@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -24,7 +26,7 @@ mount -t tmpfs tmpfs /mnt || exit 77
 mkdir /mnt/upper /mnt/work /mnt/root
 mount -t overlay overlay -o "lowerdir=$1,upperdir=/mnt/upper,workdir=/mnt/work" /mnt/root || exit 77
 mkdir -p /mnt/root/packages
-cp "$2"/* /mnt/root/packages
+cp "$2"/*.deb "$2"/test.sh /mnt/root/packages
 mount -t proc proc /mnt/root/proc
 mount --bind /dev /mnt/root/dev
 chroot /mnt/root sh -ex /packages/test.sh`
@@ -64,14 +66,33 @@ apt-get purge -qq -y pontoon
 [ "$(ls /etc/pontoon)" = cluster.secret ]
 `
 
+// buildPackages runs GoReleaser on the working tree, only for Linux on this machine's architecture. It returns the
+// directory that contains the packages.
+func buildPackages(t *testing.T) string {
+	t.Helper()
+	harness.Need(t, "goreleaser")
+	// "goreleaser release" has no flags for the targets or the output directory.
+	dist := t.TempDir()
+	config := harness.ReadFile(t, "../../.goreleaser.yaml")
+	config = regexp.MustCompile(`targets: \[.*\]`).ReplaceAllString(config, "targets: [linux_"+runtime.GOARCH+"]")
+	file := harness.WriteFile(t, t.TempDir(), "goreleaser.yaml", config+"\ndist: "+dist+"\n")
+
+	env := []string{"VERSION=1.2.3", "MAINTAINER=Test <test@example.org>"}
+	cmd := harness.Command("../..", env, "goreleaser", "release", "--snapshot", "--skip=sign", "--config", file)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("goreleaser: %v\n%s", err, out)
+	}
+	return dist
+}
+
 // The Debian package can be installed, upgraded, removed and purged with apt. An upgrade neither stops the service nor
 // changes its settings, and only a purge deletes data. With -deploy.image, this is tested on a new Debian system from
 // debootstrap instead of a copy of this one.
 func TestPackage(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "dpkg-deb")
-	dir := t.TempDir()
-	harness.RunTool(t, "go", "run", "-C", "../../tools", "./release", "-packages", pontoontest.Binary(t), dir)
+	dir := buildPackages(t)
 	debs, err := filepath.Glob(filepath.Join(dir, "*.deb"))
 	if err != nil || len(debs) != 1 {
 		t.Fatalf("found the packages %q: %v", debs, err)

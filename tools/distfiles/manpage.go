@@ -1,10 +1,38 @@
 package main
 
 import (
+	"bytes"
+	"compress/gzip"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
+
+// writeManPages writes a compressed man page for the command "pontoon PATH...", and for each of its subcommands.
+func (g generator) writeManPages(path []string, summary string) error {
+	help, err := g.pontoon(append(slices.Clone(path), "--help")...)
+	if err != nil {
+		return err
+	}
+	name := strings.Join(append([]string{"pontoon"}, path...), "-")
+	page, commands := manPage(name, summary, help)
+	var b bytes.Buffer
+	compressed := gzip.NewWriter(&b)
+	fmt.Fprintf(compressed, ".TH %s 1 %s \"pontoon %s\"\n%s", strings.ToUpper(name), g.date, g.version, page)
+	if err := compressed.Close(); err != nil {
+		return err
+	}
+	if err := g.write(name+".1.gz", b.Bytes()); err != nil {
+		return err
+	}
+	for _, c := range commands {
+		if err := g.writeManPages(append(slices.Clone(path), c.name), c.summary); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // headings maps the headings in the output of pontoon help to those of man pages.
 var headings = map[string]string{
