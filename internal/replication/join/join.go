@@ -53,8 +53,9 @@ type Joiner struct {
 // pollInterval is the time between two rounds of queries while a member is missing.
 const pollInterval = 100 * time.Millisecond
 
-// startGracePeriod is how long it is normal for other members not to respond, because they are still starting.
-const startGracePeriod = 10 * time.Second
+// startGracePeriod is how long it is normal for the other members of a new cluster not to respond, because they are
+// still starting. Only tests change it.
+var startGracePeriod = 10 * time.Second
 
 // Enter waits until this member is in a cluster, and returns the member table.
 func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
@@ -70,7 +71,7 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 		}
 		if ctx.Err() == nil { // otherwise, err only says that the queries were interrupted
 			j.waitReason.Store(err.Error())
-			j.logWait(err, time.Since(began))
+			j.logWait(err, j.MayBootstrap && time.Since(began) < startGracePeriod)
 		}
 
 		err = wait.Sleep(ctx, pollInterval)
@@ -85,10 +86,10 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 
 // logWait logs what the member is waiting for and why, unless it has just logged the same. It omits the reason while
 // other members may still be starting, so that a healthy start logs no errors.
-func (j *Joiner) logWait(why error, waited time.Duration) {
+func (j *Joiner) logWait(why error, othersAreStarting bool) {
 	message := "waiting for " + j.awaited()
 	reason := zap.String("error", why.Error())
-	if errors.Is(why, transport.ErrNoAnswer) && waited < startGracePeriod {
+	if othersAreStarting && errors.Is(why, transport.ErrNoAnswer) {
 		reason = zap.Skip()
 	}
 	if line := message + reason.String; line != j.logged {

@@ -86,11 +86,11 @@ func TestWaitIsLogged(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	j := &Joiner{Log: zap.New(core)}
 	notStarted := j.explainMissing(map[string]error{"a": transport.ErrNoAnswer, "b": transport.ErrNoAnswer})
-	j.logWait(notStarted, 0)
-	j.logWait(notStarted, time.Second)
-	j.logWait(errors.New("wrong --id"), time.Second)
-	j.logWait(notStarted, startGracePeriod)
-	j.logWait(notStarted, time.Hour)
+	j.logWait(notStarted, true)
+	j.logWait(notStarted, true)
+	j.logWait(errors.New("wrong --id"), true)
+	j.logWait(notStarted, false)
+	j.logWait(notStarted, false)
 
 	var got []any
 	for _, entry := range logs.All() {

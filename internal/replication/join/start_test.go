@@ -30,6 +30,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	startGracePeriod = 0
 	effort.AvoidSyncs()
 	effort.Main(m)
 }
