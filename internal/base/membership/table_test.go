@@ -287,7 +287,7 @@ func TestCheckChange(t *testing.T) {
 		{"replace while another voter is unavailable", replace, nil, errs.QuorumAtRisk},
 		{"remove by force", force, nil, nil},
 		{"remove a learner, which the quorum never needs", remove(4), nil, nil},
-		{"remove an unknown member", remove(77), nil, ErrNoChange},
+		{"remove an unknown member", remove(77), nil, errs.MemberNotFound},
 		{"an available learner does not count", remove(3), []uint64{4}, errs.QuorumAtRisk},
 		{"promote", change(OpPromote, Member{ID: 4}), []uint64{4}, nil},
 		{"promote a learner that is behind", change(OpPromote, Member{ID: 4}), []uint64{2, 3}, errs.LearnerBehind},

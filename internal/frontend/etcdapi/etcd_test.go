@@ -381,7 +381,7 @@ func TestErrorsAreTranslated(t *testing.T) {
 	never := []error{
 		errs.Internal, errs.Canceled, errs.NoCluster, errs.KeyNotFound, errs.MemberUnreachable,
 		errs.IdempotencyMismatch, errs.IdempotencyExpired, errs.TooManyIdempotencyKeys,
-		errs.TokenNotFound, errs.TooManyTokens, errs.HostNotAllowed, errs.CrossOrigin,
+		errs.TokenExists, errs.TokenNotFound, errs.TooManyTokens, errs.HostNotAllowed, errs.CrossOrigin,
 		errs.PathNotFound, errs.AmbiguousPath, errs.MethodNotAllowed, errs.Incomplete, errs.Unprotected,
 	}
 	n := newTestNode()
