@@ -46,13 +46,13 @@ chmod +x /usr/bin/systemctl
 apt-get install -qq -y /packages/*.deb
 pontoon version
 [ "$(stat -c '%U %a' /var/lib/pontoon /var/backups/pontoon | uniq)" = 'pontoon 700' ]
-! grep -E 'start|enable' /systemctl.log
+if grep -E 'start|enable' /systemctl.log; then exit 1; fi
 
 echo PONTOON_ID=2 >> /etc/pontoon/env
 echo data > /var/lib/pontoon/file
 touch /active /etc/pontoon/cluster.secret
 apt-get install -qq -y --reinstall /packages/*.deb
-! grep -E 'stop|start' /systemctl.log
+if grep -E 'stop|start' /systemctl.log; then exit 1; fi
 grep PONTOON_ID=2 /etc/pontoon/env
 
 apt-get remove -qq -y pontoon
