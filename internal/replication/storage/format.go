@@ -11,7 +11,7 @@ import (
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. It must not change; see docs/decisions/levels.md.
-const format = 9
+const format = 10
 
 const formatFile = "format"
 
