@@ -406,9 +406,14 @@ func TestEtcdPortSharesConnections(t *testing.T) {
 		defer resp.Body.Close()
 	}
 	for name, want := range map[string]int{"app": http.StatusTooManyRequests, "reader": http.StatusOK} {
-		if status, line := m.as(name).send("GET /v1/kv/app/a"); status != want {
-			t.Errorf("%s: %d %s", name, status, line)
+		resp := m.as(name).open("GET", "/v1/watch?prefix=app/", "")
+		resp.Body.Close()
+		if resp.StatusCode != want {
+			t.Errorf("watch of %s: %s", name, resp.Status)
 		}
+	}
+	if status, line := app.send("GET /v1/kv/app/a"); status != http.StatusOK {
+		t.Errorf("the watches leave no room for a read: %d %s", status, line)
 	}
 }
 
