@@ -184,15 +184,15 @@ func TestStatusWithoutMembers(t *testing.T) {
 }
 
 func TestStatusWithFailedLogin(t *testing.T) {
-	for status, want := range map[int]string{
-		http.StatusServiceUnavailable: "Unavailable: could not get the status of any member at URL.\n",
-		http.StatusBadRequest:         "", // a wrong password says nothing about the cluster
+	for status, tt := range map[int]struct{ timeout, want string }{
+		http.StatusServiceUnavailable: {"200ms", "Unavailable: could not get the status of any member at URL.\n"},
+		http.StatusBadRequest:         {"1m", ""}, // a wrong password says nothing about the cluster
 	} {
 		member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }))
 		t.Cleanup(member.Close)
-		code, stdout, stderr := runStatus(t, member.URL, "--user", "name:password", "--timeout", "200ms")
-		if code != 1 || stdout != strings.ReplaceAll(want, "URL", member.URL) {
-			t.Errorf("status %d: exit code %d, output %q, want %q\n%s", status, code, stdout, want, stderr)
+		code, stdout, stderr := runStatus(t, member.URL, "--user", "name:password", "--timeout", tt.timeout)
+		if code != 1 || stdout != strings.ReplaceAll(tt.want, "URL", member.URL) {
+			t.Errorf("status %d: exit code %d, output %q, want %q\n%s", status, code, stdout, tt.want, stderr)
 		}
 	}
 }
