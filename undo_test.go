@@ -1,4 +1,4 @@
-//go:build long || race
+//go:build long
 
 package main
 
@@ -12,8 +12,6 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 )
-
-// The test in this file is too slow for go test ./..., but .ci/run race runs it for every commit.
 
 // largeValue returns a different value for each key. 200 of them exceed both a transaction and the recent history.
 func largeValue(key string) string { return fmt.Sprintf("%*s", 64<<10, key) }

@@ -13,8 +13,12 @@ on:
 permissions:
   contents: read
 
+env:
+  GOCACHE: /tmp/go/build
+  GOMODCACHE: /tmp/go/modules
+  STATICCHECK_CACHE: /tmp/go/staticcheck
+
 jobs:
-  # This job also runs every night, to report vulnerabilities that were published after the last commit.
   default:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
@@ -25,11 +29,17 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
-          cache: false # the action would save the runner user's caches, not root's
+          cache: false # this action would update its cache only when the dependencies change
+      - uses: actions/cache@v4
+        with:
+          path: /tmp/go
+          key: go-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
+          restore-keys: go-${{ hashFiles('**/go.mod') }}-
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - run: sudo env "PATH=$PATH" .ci/run
+      - run: sudo --preserve-env=GOCACHE,GOMODCACHE,STATICCHECK_CACHE env "PATH=$PATH" .ci/run
+      - run: sudo chown -R "$USER" /tmp/go # so that the cache can be saved
 
   long:
     name: ${{ matrix.step }}
@@ -37,7 +47,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [long, deploy, stress, mutants, etcd, kubernetes, programs]
+        step: [vulnerabilities, repeat, long, deploy, stress, mutants, etcd, kubernetes, programs]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
@@ -48,7 +58,12 @@ jobs:
         with:
           go-version-file: go.mod
           cache: false
+      - uses: actions/cache/restore@v4
+        with:
+          path: /tmp/go
+          key: go-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
+          restore-keys: go-${{ hashFiles('**/go.mod') }}-
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - run: sudo env "PATH=$PATH" .ci/run ${{ matrix.step }}
+      - run: sudo --preserve-env=GOCACHE,GOMODCACHE,STATICCHECK_CACHE env "PATH=$PATH" .ci/run ${{ matrix.step }}

@@ -2,7 +2,6 @@ package identity
 
 import (
 	"bufio"
-	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
@@ -553,35 +552,6 @@ func TestMaxTLS(t *testing.T) {
 	}
 }
 
-// Unauthenticated clients that connect without sending anything, or that stop during the handshake, do not block members.
-func TestSilentConnections(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "secret")
-	write(t, file, string(secret.New()))
-	id := open(t, Config{SecretFile: file})
-	addr := peer(t, id, nil)
-	for range 164 {
-		c, err := (&net.Dialer{}).DialContext(context.Background(), "tcp", addr)
-		must(t, err)
-		defer c.Close()
-	}
-	start := time.Now() // the stalled handshakes must not block each other either
-	for range 2 * runtime.GOMAXPROCS(0) {
-		c, err := net.Dial("tcp", addr)
-		must(t, err)
-		defer c.Close()
-		stalled := stalledConn{c, make(chan struct{})}
-		defer close(stalled.answered)
-		go func() { _ = tls.Client(stalled, &tls.Config{InsecureSkipVerify: true}).Handshake() }() // fails when the test ends
-		<-stalled.answered
-	}
-	if err := connect(addr, id.PeerDialTLS()); err != nil {
-		t.Error(err)
-	}
-	if took := time.Since(start); took > handshakeTimeout/2 {
-		t.Errorf("the handshakes took %v", took)
-	}
-}
-
 // If two members have different secrets, the logs of both contain the reason.
 func TestCertificateErrorIsLogged(t *testing.T) {
 	var ids [2]*Identity
@@ -612,19 +582,6 @@ func TestCertificateErrorIsLogged(t *testing.T) {
 			}
 		}
 	}
-}
-
-// stalledConn is the connection of a client that stops during the handshake.
-type stalledConn struct {
-	net.Conn
-	answered chan struct{}
-}
-
-func (c stalledConn) Read(p []byte) (int, error) {
-	_, _ = c.Conn.Read(p[:1]) // the test would fail later
-	c.answered <- struct{}{}
-	<-c.answered
-	return 0, io.EOF
 }
 
 // must ends the test if there is an error.

@@ -3,12 +3,14 @@
 package identity
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 	"time"
 
@@ -62,4 +64,46 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	if got := line(t, long); got != "again" {
 		t.Errorf("received %q", got)
 	}
+}
+
+// Unauthenticated clients that connect without sending anything, or that stop during the handshake, do not block members.
+func TestSilentConnections(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	write(t, file, string(secret.New()))
+	id := open(t, Config{SecretFile: file})
+	addr := peer(t, id, nil)
+	for range 164 {
+		c, err := (&net.Dialer{}).DialContext(context.Background(), "tcp", addr)
+		must(t, err)
+		defer c.Close()
+	}
+	start := time.Now() // the stalled handshakes must not block each other either
+	for range 2 * runtime.GOMAXPROCS(0) {
+		c, err := net.Dial("tcp", addr)
+		must(t, err)
+		defer c.Close()
+		stalled := stalledConn{c, make(chan struct{})}
+		defer close(stalled.answered)
+		go func() { _ = tls.Client(stalled, &tls.Config{InsecureSkipVerify: true}).Handshake() }() // fails when the test ends
+		<-stalled.answered
+	}
+	if err := connect(addr, id.PeerDialTLS()); err != nil {
+		t.Error(err)
+	}
+	if took := time.Since(start); took > handshakeTimeout/2 {
+		t.Errorf("the handshakes took %v", took)
+	}
+}
+
+// stalledConn is the connection of a client that stops during the handshake.
+type stalledConn struct {
+	net.Conn
+	answered chan struct{}
+}
+
+func (c stalledConn) Read(p []byte) (int, error) {
+	_, _ = c.Conn.Read(p[:1]) // the test would fail later
+	c.answered <- struct{}{}
+	<-c.answered
+	return 0, io.EOF
 }

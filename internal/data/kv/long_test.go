@@ -4,8 +4,10 @@ package kv
 
 import (
 	"bytes"
+	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"strings"
 	"testing"
 )
 
@@ -57,6 +59,130 @@ func TestMemoryPerEntry(t *testing.T) {
 			t.Logf("%.1f bytes per entry", got)
 			if got > tt.limit || s.Len() != n {
 				t.Errorf("%.1f bytes per entry with %d entries, limit %v", got, s.Len(), tt.limit)
+			}
+		})
+	}
+}
+
+// TestHistoryBounds uses the default limits.
+func TestHistoryBounds(t *testing.T) {
+	s := NewState()
+	value := make([]byte, 1<<20)
+	// Dropped events must be released soon, even if the slice has spare capacity.
+	s.history.events = make([]event, 0, 10_000)
+	for range 200 {
+		s.Apply(s.Applied()+1, &Batch{Commands: []Command{{Op: OpPut, Key: "large", Value: value}}}, nil)
+		if s.history.trimmedSize > MaxRecentBytes {
+			t.Fatalf("%d bytes of dropped events are still in memory", s.history.trimmedSize)
+		}
+	}
+	check(t, s)
+	if len(s.history.events) != 7 || s.history.size > MaxRecentBytes || cap(s.history.events) > 100 {
+		t.Errorf("%d events of %d bytes, capacity %d", len(s.history.events), s.history.size, cap(s.history.events))
+	}
+	b := Batch{}
+	for i := range 1000 {
+		b.Commands = append(b.Commands, put(fmt.Sprint(i), ""))
+	}
+	for range MaxRecentBytes/64/1000 + 1 {
+		s.Apply(s.Applied()+1, &b, nil)
+	}
+	check(t, s)
+	if h := s.History(); h.size > MaxRecentBytes || h.size < MaxRecentBytes-100 || h.Compacted() != 0 {
+		t.Errorf("%d bytes of recent events, compacted %d", h.size, h.Compacted())
+	}
+}
+
+func TestTxnTooLarge(t *testing.T) {
+	fill := func(n, size int) *State {
+		s := NewState()
+		b := Batch{}
+		for i := range n {
+			b.Commands = append(b.Commands, put(fmt.Sprintf("k%06d", i), strings.Repeat("v", size)))
+		}
+		s.Apply(1, &b, nil)
+		return s
+	}
+	once := func(c Command) Command {
+		c.IdempotencyKey = &IdempotencyKey{Key: "id"}
+		return c
+	}
+	limit := func(n int, o TxnOp) TxnOp {
+		o.Limit = n
+		return o
+	}
+	keys := func(o TxnOp) TxnOp {
+		o.KeysOnly = true
+		return o
+	}
+	// 4 MiB are 4096 entries with 7 bytes of key and 1017 bytes of value.
+	many, large := fill(MaxTxnItems+5, 0), fill(4097, 1017)
+	for _, tt := range []struct {
+		name    string
+		s       *State
+		c       Command
+		refused bool
+	}{
+		{"a get without a limit returns the maximum", many, then(opGet(Span{})), false},
+		{"two gets, one entry too many", many, then(opGet(Span{}), opGet(Span{"k000000", "k000001"})), true},
+		{"two gets, the maximum", many, then(opGet(Span{"k000001", "k010000"}), opGet(Span{"k000000", "k000001"})), false},
+		{"a limit above the maximum", many, then(limit(MaxTxnItems+1, opGet(Span{}))), true},
+		{"a put adds an entry", many, then(opPut("x", ""), opGet(Span{"k000000", "k010000"}), opGet(Prefix("x"))), true},
+		{"a put outside of the span", many, then(opPut("x", ""), opGet(Span{"k000000", "k010000"})), false},
+		{"a put after the get", many, then(opGet(Span{"k000000", "k010000"}), opPut("k", "")), false},
+		{"a put outside of two spans", many, then(
+			opPut("x", ""), opGet(Span{"k000001", "k010000"}), opGet(Span{"k000000", "k000001"}),
+		), false},
+		{"a put after two gets", many, then(
+			opGet(Span{"k000001", "k010000"}), opGet(Span{"k000000", "k000001"}), opPut("k000000", ""),
+		), false},
+		{"a delete adds nothing", many, then(
+			opDel(SingleKey("x")), opGet(Span{"k000001", "k010000"}), opGet(Span{"", "k000001"}),
+		), false},
+		{"a new key counts once", many, then(opPut("x", ""), opGet(Span{"k000001", "k010000"}), opGet(Prefix("x"))), false},
+		{"a put replaces an entry", many, then(opPut("k000000", ""), opGet(Span{})), false},
+		{"bytes", large, then(opGet(Span{})), true},
+		{"bytes, the maximum", large, then(limit(4096, opGet(Span{}))), false},
+		{"bytes of keys", large, then(keys(opGet(Span{}))), false},
+		{"deleted entries do not count", large, then(opDel(Span{"", "k000001"}), opGet(Span{})), false},
+		{"entries after the deleted ones count", large, then(
+			opDel(Prefix("k00000")), limit(4096, opGet(Span{})), opGet(Prefix("k0")),
+		), true},
+		{"the entry after the deleted one counts", large, then(
+			opDel(Span{"", "k000001"}), opGet(Span{}), opGet(SingleKey("k000001")),
+		), true},
+		{"a put adds bytes", large, then(opPut("a", strings.Repeat("v", 1024)), limit(4096, opGet(Span{}))), true},
+		{"the bytes of a new value count", large, then(
+			opPut("x", strings.Repeat("v", 1024)), limit(4096, opGet(Span{"", "l"})), opGet(SingleKey("x")),
+		), true},
+		{"the bytes of a new key count", large, then(
+			opPut("x", ""), limit(4096, opGet(Span{"", "l"})), opGet(SingleKey("x")),
+		), true},
+		{"a new value, the maximum", large, then(
+			opPut("x", strings.Repeat("v", 1023)), limit(4095, opGet(Span{"", "l"})), opGet(SingleKey("x")),
+		), false},
+		{"a stored result has a lower limit", large, once(then(limit(257, opGet(Span{})))), true},
+		{"a stored result, the maximum", large, once(then(limit(256, opGet(Span{})))), false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := tt.s.Clone()
+			r := s.Apply(2, &Batch{Commands: []Command{tt.c}}, nil)[0]
+			if (r.Refused == RefusedTooLarge) != tt.refused || tt.refused && s.Revision() != tt.s.Revision() {
+				t.Errorf("%+v", r.Refused)
+			}
+			check(t, s)
+			if tt.refused {
+				return
+			}
+			items, size := 0, 0
+			for _, o := range r.Txn.Ops {
+				items += len(o.Items)
+				for _, e := range o.Items {
+					size += len(e.Key) + len(e.Value)
+				}
+			}
+			if items > MaxTxnItems || items > 1 && size > MaxTxnReadBytes {
+				t.Errorf("%d items with %d bytes", items, size)
 			}
 		})
 	}

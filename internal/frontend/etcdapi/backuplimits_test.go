@@ -1,4 +1,4 @@
-//go:build long || race
+//go:build long
 
 package etcdapi
 
@@ -26,8 +26,6 @@ import (
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/testing/effort"
 )
-
-// The test in this file is too slow for go test ./..., but .ci/run race runs it for every commit.
 
 // filler drives a state to its limits with valid commands. It hard-codes few of the limits; instead, it adds data until
 // a command is refused.

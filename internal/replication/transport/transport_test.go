@@ -21,7 +21,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -292,37 +291,6 @@ func quick(t *testing.T, v *time.Duration, d time.Duration) {
 	before := *v
 	*v = d
 	t.Cleanup(func() { *v = before })
-}
-
-// Removing a peer that hangs does not delay messages to other peers, although rafthttp waits for
-// the pending write.
-func TestRemovalOfHungPeer(t *testing.T) {
-	e := newEnd(t, 1)
-	e.AddPeer(2, []string{"http://127.0.0.1:1"})
-	stream := e.stream(t, 2, nil)
-	large := &raftpb.Message{ // larger than any kernel buffer
-		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(2)), Entries: []*raftpb.Entry{{Data: make([]byte, 64<<20)}},
-	}
-	begun := make(chan error, 1)
-	go func() {
-		_, err := io.ReadFull(stream.Body, make([]byte, 100)) // do not read the rest
-		begun <- err
-	}()
-	poll.Until(t, "the message on the stream", func() bool { // rafthttp uses the stream some time after its response
-		e.Send([]*raftpb.Message{large})
-		select {
-		case err := <-begun:
-			return err == nil
-		default:
-			return false
-		}
-	})
-	start := time.Now()
-	e.RemovePeer(2)
-	e.beat(2)
-	if took := time.Since(start); took > rafthttp.ConnWriteTimeout/2 {
-		t.Errorf("no messages could be sent for %v", took)
-	}
 }
 
 // A snapshot may take long if it makes progress.

@@ -33,8 +33,6 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests need nothing but Go. They are too slow for go test ./..., but .ci/run runs them for every commit.
-
 // After a power failure, members remove an incomplete write from the end of the log, and nothing else.
 func TestProcessTornLog(t *testing.T) {
 	t.Parallel()

@@ -1,4 +1,4 @@
-//go:build long || race
+//go:build long
 
 package etcdapi
 
@@ -23,8 +23,6 @@ import (
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/poll"
 )
-
-// These tests are too slow for go test ./..., but .ci/run runs them for every commit.
 
 // A stream that has fallen behind is disconnected if memory is low, no matter how long each message takes to send. The
 // stream is also disconnected if its token is deleted.

@@ -1,4 +1,4 @@
-//go:build long || race
+//go:build long
 
 package httpapi
 
@@ -23,8 +23,6 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/rawhttp"
 )
-
-// These tests are too slow for go test ./..., but .ci/run runs them for every commit.
 
 func TestPageBytes(t *testing.T) {
 	t.Parallel()
