@@ -78,11 +78,14 @@ func TestOlderBackups(t *testing.T) {
 	for _, file := range files {
 		file, err := filepath.Abs(file)
 		harness.Must(t, err)
-		s := harness.StartCluster(t, 1)
-		s.Output("verify", file)
-		s.Output("restore", file, "--endpoints", s.Procs[1].URL)
-		for key, want := range map[string]string{"text": "two", "binary": "\x00\xff", "empty": ""} {
-			s.Procs[1].Get(key, want)
-		}
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			t.Parallel()
+			s := harness.StartCluster(t, 1)
+			s.Output("verify", file)
+			s.Output("restore", file, "--endpoints", s.Procs[1].URL)
+			for key, want := range map[string]string{"text": "two", "binary": "\x00\xff", "empty": ""} {
+				s.Procs[1].Get(key, want)
+			}
+		})
 	}
 }

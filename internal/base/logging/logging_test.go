@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -88,15 +87,6 @@ func TestSetMember(t *testing.T) {
 			t.Errorf("%+v, %v; want member %d", line, err, want)
 		}
 		log.SetMember(4)
-	}
-}
-
-// A blocked log delays the end of the process for a second only.
-func TestSyncIsBounded(t *testing.T) {
-	log, _, _ := stalled(t)
-	start := time.Now()
-	if err := log.Sync(); err == nil || time.Since(start) < syncTimeout {
-		t.Errorf("after %v: %v", time.Since(start), err)
 	}
 }
 

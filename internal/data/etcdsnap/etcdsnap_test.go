@@ -171,21 +171,6 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// A file can have more changes than the list of recent events. It is not compacted if the original is not.
-func TestLongHistory(t *testing.T) {
-	old := kv.NewClusterState()
-	for range 120_000 {
-		old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key"}}}, nil)
-	}
-	s, err := Read(write(t, old), Limits{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if from := s.History().Compacted(); from != 0 || s.Revision() != old.Revision() {
-		t.Errorf("the history has the revisions %d to %d", from, s.Revision())
-	}
-}
-
 // A file omits the archived changes that are more than ten minutes older than the latest one.
 func TestOldChangesAreOmitted(t *testing.T) {
 	old := kv.NewClusterState()

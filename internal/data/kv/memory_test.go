@@ -1,3 +1,5 @@
+//go:build long
+
 package kv
 
 import (
@@ -6,8 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"pontoon/internal/testing/effort"
 )
 
 // Memory must be within a quarter of the actual growth of the heap, whatever the state contains,
@@ -22,7 +22,7 @@ func TestMemory(t *testing.T) {
 	}{
 		{"small entries", n, func(i int) Command { return Command{Op: OpPut, Key: fmt.Sprint("key-", i)} }},
 		{"entries", n, func(i int) Command { return Command{Op: OpPut, Key: fmt.Sprint("key-", i), Value: value(128)} }},
-		{"large entries", effort.Pick(20, 100), func(i int) Command {
+		{"large entries", 100, func(i int) Command {
 			return Command{Op: OpPut, Key: fmt.Sprint("key-", i), Value: value(300_000)}
 		}},
 		{"leases", n, func(int) Command { return Command{Op: OpGrant, TTL: time.Hour} }},
@@ -60,12 +60,4 @@ func TestMemory(t *testing.T) {
 			}
 		})
 	}
-}
-
-func heapInUse() int64 {
-	runtime.GC()
-	runtime.GC() // the second collection also sweeps what the first one has marked as free
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int64(m.HeapAlloc)
 }

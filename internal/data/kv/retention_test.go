@@ -272,3 +272,11 @@ func TestEraseHistory(t *testing.T) {
 		})
 	}
 }
+
+func heapInUse() int64 {
+	runtime.GC()
+	runtime.GC() // the second collection also sweeps what the first one has marked as free
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}

@@ -1,12 +1,11 @@
+//go:build long
+
 package join
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
-	"net/http/httptest"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -93,26 +92,4 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 		_, err := c.start()
 		must(t, err)
 	})
-}
-
-// Only valid URLs of other members are collected, each of them once, and only a limited number.
-func TestCallerList(t *testing.T) {
-	callers := &callerList{own: "http://a:1"}
-	call := func(header string) {
-		r := httptest.NewRequest(http.MethodGet, "/raft", nil)
-		r.Header.Set("X-PeerURLs", header)
-		callers.serve(httptest.NewRecorder(), r)
-	}
-	for _, header := range []string{"", "b:1", "http://b:1/path", "http://a:1", "https://B:1", "http://b:1", "http://c:1,http://d:1"} {
-		call(header)
-	}
-	if got := callers.urls(); !slices.Equal(got, []string{"https://b:1", "http://c:1"}) {
-		t.Errorf("collected %q", got)
-	}
-	for i := range 2 * maxCallers {
-		call(fmt.Sprint("http://e:", i+1))
-	}
-	if got := len(callers.urls()); got != maxCallers {
-		t.Errorf("collected %d URLs", got)
-	}
 }

@@ -229,31 +229,6 @@ func TestDNSErrorsAreExplained(t *testing.T) {
 	check(ctx, "http://other.example:1", "the DNS lookup of other.example has not completed yet")
 }
 
-// While new connections fail, a member keeps those that are open, even if the peer does not respond to a message.
-func TestOpenConnectionsAreKept(t *testing.T) {
-	quick(t, &PeerTimeout, 100*time.Millisecond)
-	for name, calls := range securityModes(t) {
-		t.Run(name, func(t *testing.T) {
-			a, b := connectedByName(t, newTestDNS("127.0.0.1"), calls)
-			poll.Until(t, "a response", func() bool { return a.answers(t, b) })
-			a.port.rejecting.Store(true)
-			b.port.rejecting.Store(true)
-			old := a.link(b.ID)
-			a.Reconnect(b.ID)
-			if id := calls[0].Identity; id != nil {
-				id.Changed <- struct{}{} // as after a renewal
-			}
-			a.beat(2)
-			poll.Until(t, "attempts to connect", func() bool { return b.port.rejected.Load() >= 5 })
-			poll.Until(t, "the peer to count as disconnected", func() bool { return a.ActiveSince(b.ID).IsZero() })
-			if a.link(b.ID) != old || !a.answers(t, b) {
-				t.Fatal("the connections were closed")
-			}
-			exchange(t, a, b)
-		})
-	}
-}
-
 // Connections to a peer that is no longer trusted are closed, even if it accepts no new ones.
 func TestFormerSecretLosesConnections(t *testing.T) {
 	t.Parallel()

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -248,5 +249,93 @@ func TestRemovalOfHungPeer(t *testing.T) {
 	e.beat(2)
 	if took := time.Since(start); took > rafthttp.ConnWriteTimeout/2 {
 		t.Errorf("no messages could be sent for %v", took)
+	}
+}
+
+// If a peer sends a byte now and then, its connection is closed, whatever it has started to send.
+func TestSlowPeers(t *testing.T) {
+	quick(t, &RequestTimeout, 100*time.Millisecond)
+	pace := MinBytesPerSecond
+	MinBytesPerSecond = 1 << 20
+	defer func() { MinBytesPerSecond = pace }()
+	e := newEnd(t, 1)
+	post := func(path string, length int) string {
+		return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nX-Etcd-Cluster-ID: 7\r\nX-Server-Version: %s\r\n"+
+			"X-Server-From: 2\r\nContent-Length: %d\r\n\r\n", path, version, length)
+	}
+	e.node.rejectFiles = true
+	var all sync.WaitGroup
+	late := make(chan struct{})
+	for what, begin := range map[string]string{
+		"a header":                   "GET /pontoon/cluster HTTP/1.1\r\nX: ",
+		"a message":                  post("/raft", 10_000),
+		"a large message":            post("/raft", 1<<20) + strings.Repeat("x", largeMessageBytes+1),
+		"the message of a snapshot":  post("/raft/snapshot", 1<<30) + string(size(1<<20)),
+		"a body that is not read":    post("/own", 100_000),
+		"a request that needs none":  post("/pontoon/cluster", 100_000),
+		"a rejected request":         post("/raft/xyz", 100_000),
+		"the rest of a bad snapshot": post("/raft/snapshot", 100_000) + string(snapshotHead(t, raftpb.MsgSnap)) + "x",
+	} {
+		for range 8 {
+			all.Go(func() {
+				conn, err := net.Dial("tcp", strings.TrimPrefix(e.url, "http://"))
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				defer conn.Close()
+				closed := make(chan struct{})
+				go func() {
+					_, _ = io.Copy(io.Discard, conn) // until any error
+					close(closed)
+				}()
+				pause := time.NewTicker(10 * time.Millisecond)
+				defer pause.Stop()
+				for _, err := io.WriteString(conn, begin); err == nil; _, err = conn.Write([]byte{'x'}) {
+					select {
+					case <-pause.C:
+					case <-closed:
+						return
+					case <-late:
+						t.Errorf("%s takes forever", what)
+						return
+					}
+				}
+			})
+		}
+	}
+	timeout := time.AfterFunc(15*time.Second, func() { close(late) })
+	defer timeout.Stop()
+	all.Wait()
+	for path, body := range map[string][]byte{"/raft": make([]byte, largeMessageBytes+1), "/raft/snapshot": size(0)} {
+		w := httptest.NewRecorder() // a connection could miss the short timeout
+		if e.Handler(nil).ServeHTTP(w, e.request(t, http.MethodPost, path, 2, nil, bytes.NewReader(body))); w.Code != 400 {
+			t.Errorf("%s afterwards: %d %s", path, w.Code, w.Body)
+		}
+	}
+}
+
+// While new connections fail, a member keeps those that are open, even if the peer does not respond to a message.
+func TestOpenConnectionsAreKept(t *testing.T) {
+	quick(t, &PeerTimeout, 100*time.Millisecond)
+	for name, calls := range securityModes(t) {
+		t.Run(name, func(t *testing.T) {
+			a, b := connectedByName(t, newTestDNS("127.0.0.1"), calls)
+			poll.Until(t, "a response", func() bool { return a.answers(t, b) })
+			a.port.rejecting.Store(true)
+			b.port.rejecting.Store(true)
+			old := a.link(b.ID)
+			a.Reconnect(b.ID)
+			if id := calls[0].Identity; id != nil {
+				id.Changed <- struct{}{} // as after a renewal
+			}
+			a.beat(2)
+			poll.Until(t, "attempts to connect", func() bool { return b.port.rejected.Load() >= 5 })
+			poll.Until(t, "the peer to count as disconnected", func() bool { return a.ActiveSince(b.ID).IsZero() })
+			if a.link(b.ID) != old || !a.answers(t, b) {
+				t.Fatal("the connections were closed")
+			}
+			exchange(t, a, b)
+		})
 	}
 }

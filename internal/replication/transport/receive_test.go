@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
@@ -17,7 +16,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -215,69 +213,6 @@ func TestMessagesCreateNoMetrics(t *testing.T) {
 	for _, f := range families {
 		if s := fmt.Sprint(f); strings.Contains(s, types.ID(sender).String()) {
 			t.Errorf("a metric has the sender of a message: %s", s)
-		}
-	}
-}
-
-// If a peer sends a byte now and then, its connection is closed, whatever it has started to send.
-func TestSlowPeers(t *testing.T) {
-	quick(t, &RequestTimeout, 100*time.Millisecond)
-	pace := MinBytesPerSecond
-	MinBytesPerSecond = 1 << 20
-	defer func() { MinBytesPerSecond = pace }()
-	e := newEnd(t, 1)
-	post := func(path string, length int) string {
-		return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nX-Etcd-Cluster-ID: 7\r\nX-Server-Version: %s\r\n"+
-			"X-Server-From: 2\r\nContent-Length: %d\r\n\r\n", path, version, length)
-	}
-	e.node.rejectFiles = true
-	var all sync.WaitGroup
-	late := make(chan struct{})
-	for what, begin := range map[string]string{
-		"a header":                   "GET /pontoon/cluster HTTP/1.1\r\nX: ",
-		"a message":                  post("/raft", 10_000),
-		"a large message":            post("/raft", 1<<20) + strings.Repeat("x", largeMessageBytes+1),
-		"the message of a snapshot":  post("/raft/snapshot", 1<<30) + string(size(1<<20)),
-		"a body that is not read":    post("/own", 100_000),
-		"a request that needs none":  post("/pontoon/cluster", 100_000),
-		"a rejected request":         post("/raft/xyz", 100_000),
-		"the rest of a bad snapshot": post("/raft/snapshot", 100_000) + string(snapshotHead(t, raftpb.MsgSnap)) + "x",
-	} {
-		for range 8 {
-			all.Go(func() {
-				conn, err := net.Dial("tcp", strings.TrimPrefix(e.url, "http://"))
-				if err != nil {
-					t.Error(err)
-					return
-				}
-				defer conn.Close()
-				closed := make(chan struct{})
-				go func() {
-					_, _ = io.Copy(io.Discard, conn) // until any error
-					close(closed)
-				}()
-				pause := time.NewTicker(10 * time.Millisecond)
-				defer pause.Stop()
-				for _, err := io.WriteString(conn, begin); err == nil; _, err = conn.Write([]byte{'x'}) {
-					select {
-					case <-pause.C:
-					case <-closed:
-						return
-					case <-late:
-						t.Errorf("%s takes forever", what)
-						return
-					}
-				}
-			})
-		}
-	}
-	timeout := time.AfterFunc(15*time.Second, func() { close(late) })
-	defer timeout.Stop()
-	all.Wait()
-	for path, body := range map[string][]byte{"/raft": make([]byte, largeMessageBytes+1), "/raft/snapshot": size(0)} {
-		w := httptest.NewRecorder() // a connection could miss the short timeout
-		if e.Handler(nil).ServeHTTP(w, e.request(t, http.MethodPost, path, 2, nil, bytes.NewReader(body))); w.Code != 400 {
-			t.Errorf("%s afterwards: %d %s", path, w.Code, w.Body)
 		}
 	}
 }

@@ -1,0 +1,17 @@
+//go:build long
+
+package logging
+
+import (
+	"testing"
+	"time"
+)
+
+// A blocked log delays the end of the process for a second only.
+func TestSyncIsBounded(t *testing.T) {
+	log, _, _ := stalled(t)
+	start := time.Now()
+	if err := log.Sync(); err == nil || time.Since(start) < syncTimeout {
+		t.Errorf("after %v: %v", time.Since(start), err)
+	}
+}
