@@ -141,8 +141,10 @@ func (c *candidate) join(ctx context.Context) (alone bool, err error) {
 		c.queued = true
 		return found.Count == 0, nil
 	}
-	c.created = found.Kvs[0].CreateRevision
-	if !c.setsValue || bytes.Equal(c.value, found.Kvs[0].Value) {
+	existing := found.Kvs[0]
+	c.created = existing.CreateRevision
+	keepsValue := !c.setsValue || bytes.Equal(c.value, existing.Value)
+	if keepsValue && existing.Lease == c.lease { // After a restore, the key has another lease, which no client renews.
 		return false, nil
 	}
 	// If the key is gone by now, wait notices it.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
@@ -58,6 +59,25 @@ func serveQueue(t *testing.T) *testNode {
 func (n *testNode) awaitWatcher(t *testing.T) {
 	t.Helper()
 	poll.Until(t, "the candidate to wait", func() bool { return n.Hub.Len() > 0 })
+}
+
+// A restore brings back a candidate's key under another lease. The candidate wins with that key only if it can attach
+// the key to its own lease.
+func TestCandidateWithRestoredKey(t *testing.T) {
+	for _, q := range queueCalls {
+		n := serve(t)
+		c := n.dial(t, clientv3.Config{})
+		n.Apply(kv.Command{Op: kv.OpPut, Key: "q/7", TTL: time.Minute})
+		if err := q.call(t.Context(), c, 7); !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+			t.Errorf("%s without its lease: %v", q.name, err)
+		}
+
+		n.grant(t, 7)
+		err := q.call(t.Context(), c, 7)
+		if e, _ := n.Clone().Get("q/7"); err != nil || e.Lease != 7 {
+			t.Errorf("%s: %v; the key has lease %d, want 7", q.name, err, e.Lease)
+		}
+	}
 }
 
 // A candidate fails if its key is deleted, and wins if only the key ahead of it is deleted.
