@@ -268,7 +268,8 @@ func (s *Server) serveV1(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		defer s.active.Release(principal)
-		waits := r.URL.Path == "/v1/watch" || strings.Contains(r.Header.Get("Prefer"), "wait")
+		preferences := strings.ToLower(strings.Join(r.Header.Values("Prefer"), ","))
+		waits := r.URL.Path == "/v1/watch" || strings.Contains(preferences, "wait")
 		if waits && !s.mayWait(r.Context(), principal) {
 			refuse()
 			return

@@ -128,6 +128,7 @@ func TestV1WaitersLeaveRoom(t *testing.T) {
 	}{
 		{"/v1/watch", "", 429},
 		{"/v1/kv/k", "wait=1", 429},
+		{"/v1/kv/k", "Wait=1", 429},
 		{"/v1/kv/k", "", 200},
 	} {
 		r := httptest.NewRequest(http.MethodGet, x.path, nil)
