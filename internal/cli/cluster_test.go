@@ -48,7 +48,7 @@ func TestErrorsOfMembers(t *testing.T) {
 	} {
 		response = x.response
 		response.Title, response.Detail, response.Status = "No", "k", response.Code.Status()
-		code, stdout, stderr := runCommand(t, "put", "k", "v", "--timeout", "1s")
+		code, stdout, stderr := runCommand(t, "put", "k", "v", "--timeout", "1m")
 		if code != x.code || stdout != "" ||
 			!strings.HasPrefix(stderr, "pontoon: "+x.want) || strings.Contains(stderr, "PUT") {
 			t.Errorf("%s: exit code %d, %q, %q", response.Code, code, stdout, stderr)

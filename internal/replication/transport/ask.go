@@ -40,8 +40,8 @@ type ClusterInfo struct {
 // InfoPath is the only path on the peer port that does not require the cluster ID.
 const InfoPath = "/pontoon/cluster"
 
-// These timeouts do not include the DNS lookup.
-const (
+// These timeouts do not include the DNS lookup. Only tests change them.
+var (
 	// QueryTimeout is the timeout for Query and Post.
 	QueryTimeout = 2 * time.Second
 	// getTimeout is the timeout for Get.

@@ -36,7 +36,13 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-func TestMain(m *testing.M) { effort.Main(m) }
+func TestMain(m *testing.M) {
+	if !effort.Long { // only long tests may depend on the speed of the machine
+		QueryTimeout = poll.Timeout
+		getTimeout = poll.Timeout
+	}
+	effort.Main(m)
+}
 
 // testNode records what it receives.
 type testNode struct {
