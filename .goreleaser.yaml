@@ -1,7 +1,7 @@
-# The files of a release; see https://goreleaser.com. Run make release, which sets VERSION and MAINTAINER.
+# Defines the release artifacts; see https://goreleaser.com. Run make release, which sets VERSION and MAINTAINER.
 #
 # The result must depend only on the commit and on the versions of Go and GoReleaser. This file therefore sets Go's
-# environment, and the time, owner and mode of each file.
+# environment, and the timestamp, owner and mode of each file.
 version: 2
 project_name: pontoon
 

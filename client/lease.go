@@ -120,7 +120,7 @@ func (l *Lease) Release() error {
 	return l.c.revokeLease(context.WithoutCancel(l.ctx), l.ID)
 }
 
-// revokeLease sends no Idempotency-Key, because the clients that compete for a lock can use up the
+// revokeLease sends no Idempotency-Key, because clients competing for a lock can use up the
 // space for stored results. Revoking a lease twice does no harm.
 func (c *Client) revokeLease(ctx context.Context, lease string) error {
 	r := request{method: http.MethodDelete, path: "/v1/leases/" + lease, repeatable: true, readResponse: decode(nil)}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the last commit with GoReleaser, and writes the release's files to dist/. Run it with make release.
+# Builds the last commit with GoReleaser, and writes the release artifacts to dist/. Run it with make release.
 set -eu
 cd "$(dirname "$0")/.."
 

@@ -1,7 +1,7 @@
 // This program reads, writes and watches keys in Pontoon. It uses package client, which retries requests, switches to
 // another member if one fails, and also provides transactions, locks and leader election.
 //
-// Save it as pontoon.go in a new directory, and run these commands there. Replace $HOME/pontoon with the path of your
+// Save it as pontoon.go in a new directory, and run these commands there. Replace $HOME/pontoon with the path to your
 // clone of Pontoon, which you need because no release has been published yet.
 //
 //	go mod init example
@@ -10,8 +10,8 @@
 //	go run pontoon.go get app/color
 //	go run pontoon.go watch app/
 //
-// PONTOON_ENDPOINTS lists the members' client addresses. If they use TLS, set PONTOON_CA to the file with their CA
-// certificate (pontoon ca), and PONTOON_TOKEN to an access token.
+// PONTOON_ENDPOINTS lists the members' client addresses. If the members use TLS, set PONTOON_CA to their CA certificate
+// file (pontoon ca), and PONTOON_TOKEN to an access token.
 package main
 
 import (

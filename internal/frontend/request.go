@@ -24,7 +24,7 @@ type Request struct {
 	Limits *Limits
 	// Context ends when the client disconnects.
 	Context context.Context
-	// Cancelable makes every wait end with Context, even a short one (see WithDeadline).
+	// Cancelable makes every wait, even a short one, end when Context is done (see WithDeadline).
 	Cancelable bool
 	// Deadline ends all waits of the request. Zero means that each wait may take Limits.DefaultTimeout.
 	Deadline time.Time

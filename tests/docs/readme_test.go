@@ -71,7 +71,7 @@ var readmeAddress = regexp.MustCompile(`(127\.0\.0\.1:|--port )(\d+)`)
 // goremanPort is the default port on which goreman accepts commands.
 const goremanPort = "8555"
 
-// newReadmeRun returns a run in a directory with the Procfile, and with copies of these files of the repository.
+// newReadmeRun returns a run in a directory that contains the Procfile and copies of the given repository files.
 func newReadmeRun(t *testing.T, files ...string) *readmeRun {
 	harness.Need(t, "curl")
 	r := &readmeRun{t: t, dir: t.TempDir(), ports: map[string]string{goremanPort: harness.FreePort(t)}}
@@ -120,7 +120,7 @@ func (r *readmeRun) block(b readmeBlock) {
 	}
 }
 
-// line runs a command. If it starts members, line waits until they serve clients, as the README tells its readers to.
+// line runs a command. If it starts members, line waits until they are serving clients, as the README instructs.
 func (r *readmeRun) line(line string) {
 	r.t.Helper()
 	const started = "serves clients"
@@ -201,7 +201,7 @@ func TestReadmeCommands(t *testing.T) {
 // alarming matches a log line that a new user would take for a problem.
 var alarming = regexp.MustCompile(`(?i).*(error|warn|fail|refused|could not|cannot).*`)
 
-// The steps that users of raftexample know work in a fresh copy of the repository. This test is not parallel, because
+// The steps familiar to raftexample users work in a fresh copy of the repository. This test is not parallel, because
 // it compiles the server.
 func TestRaftexampleHabits(t *testing.T) {
 	r := newReadmeRun(t, strings.Fields(harness.RunTool(t, "git", "-C", "../..", "ls-files"))...)

@@ -21,7 +21,8 @@ import (
 type terminal struct {
 	t       *testing.T
 	process *pontoontest.Process
-	// alive is a pipe whose other end the command and all its descendants inherit. It ends when the last one exits.
+	// alive is a pipe whose write end is inherited by the command and all its descendants. It reaches EOF when the last
+	// one exits.
 	alive *os.File
 }
 
@@ -48,7 +49,7 @@ func openTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 
 func (term *terminal) output() string { return term.process.Stdout() + term.process.Stderr() }
 
-// waitFor waits until the command has printed text this many times. The timeout allows for a build.
+// waitFor waits until the command has printed text the given number of times. The timeout allows for a build.
 func (term *terminal) waitFor(text string, times int) {
 	term.t.Helper()
 	poll.Within(term.t, 3*poll.Timeout, fmt.Sprintf("%d lines with %q", times, text), func() bool {

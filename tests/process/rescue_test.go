@@ -59,7 +59,7 @@ func TestProcessSaveWithoutMajority(t *testing.T) {
 	}
 }
 
-// A backup succeeds although the reader of its output has exited. SIGPIPE still ends commands that only print.
+// A backup succeeds even if the reader of its output has exited. SIGPIPE still ends commands that only print.
 func TestProcessClosedOutput(t *testing.T) {
 	t.Parallel()
 	s := harness.StartCluster(t, 1)

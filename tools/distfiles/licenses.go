@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// writeLicenses writes Pontoon's license, followed by those of its dependencies, most of which require that binaries
-// are distributed with their text. Dependencies with the same text share one copy.
+// writeLicenses writes Pontoon's license, followed by those of its dependencies. Most of these licenses require their
+// text to be distributed with binaries. Dependencies with the same text share one copy.
 func (g generator) writeLicenses() error {
 	dirs, err := dependencies()
 	if err != nil {
@@ -39,7 +39,7 @@ func (g generator) writeLicenses() error {
 	return g.write("LICENSE", all)
 }
 
-// dependencies returns the directories of Go and of the modules that the binary contains on any system, by name.
+// dependencies returns the directories of Go and of each module linked into the binary on any platform, keyed by name.
 func dependencies() (map[string]string, error) {
 	const format = `{{if .Standard}}Go {{.Root}}{{else if not .Module.Main}}{{.Module.Path}} {{.Module.Dir}}{{end}}`
 	dirs := map[string]string{}

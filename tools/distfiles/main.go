@@ -5,7 +5,8 @@
 //
 //	distfiles DIR VERSION DATE
 //
-// DIR must contain a pontoon binary for this machine, and receives the files. VERSION and DATE appear in the man pages.
+// DIR must contain a pontoon binary for this machine; the files are written there. VERSION and DATE appear in the man
+// pages.
 package main
 
 import (

@@ -13,7 +13,7 @@ const (
 	MaxTTL            = 366 * 24 * time.Hour // of a lease
 	MaxIdempotencyKey = 255                  // bytes of an idempotency key
 	MaxRevisions      = 16                   // in one Precondition
-	MaxSkippedLease   = 1 << 53              // of OpBumpRevision; many JSON parsers lose digits above it
+	MaxSkippedLease   = 1 << 53              // of OpBumpRevision; many JSON parsers lose precision above it
 	MaxRevision       = 1 << 60              // of Command.Revision
 	MaxStoredRevision = 2 * MaxRevision      // in backups; after a jump to MaxRevision, writes cannot reach it
 	MaxTxnDepth       = 16                   // levels of nested transactions
@@ -217,8 +217,8 @@ type TxnOp struct {
 	// exist.
 	//
 	// KeepLease with a TTL is for imports, and does not require the key to exist. The key keeps its lease only if that
-	// lease would continue without it, and otherwise gets the TTL. So the key cannot expire while its holder is still
-	// renewing the lease successfully.
+	// lease would still exist without the key; otherwise, it gets the TTL. The key therefore cannot expire while its
+	// holder is still renewing the lease successfully.
 	KeepValue, KeepLease bool
 
 	Span     Span // OpDeleteRange, OpGet
@@ -254,7 +254,7 @@ type ClockAdvance struct {
 	Seen  uint64 // index of the last entry that the proposer had applied
 	Term  uint64 // the proposer's raft term; the caller must not Apply the advance in an entry of another term
 
-	Renewed []int64 // leases that the leader has renewed in memory, ascending
+	Renewed []int64 // leases that the leader has renewed in memory, in ascending order
 }
 
 // IdempotencyKey makes a command idempotent. Only the first command with a Key is executed; later ones return
@@ -345,7 +345,7 @@ type OpResult struct {
 type Lease struct {
 	ID  int64
 	TTL time.Duration
-	// Deadline is when the lease ends, in milliseconds of the state's clock. If it is 0, the lease starts to run at
+	// Deadline is when the lease expires, in milliseconds on the state's clock. If it is 0, the TTL starts at
 	// the next clock advance.
 	Deadline int64
 	Expires  int64 // the deadline as a wall-clock time in Unix milliseconds, only for display

@@ -130,7 +130,7 @@ func (ls *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int
 	return ls.grant(0, ttl, c, index, true)
 }
 
-// outlivesKey reports whether a lease exists, and would still exist after losing one of its keys.
+// outlivesKey reports whether a lease exists and would still exist after losing one of its keys.
 func (ls *leases) outlivesKey(id int64) bool {
 	l, ok := ls.byID.Get(id)
 	return ok && (!l.implicit || l.keys > 1)

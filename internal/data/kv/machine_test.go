@@ -495,7 +495,7 @@ func (m *machine) check(t *rapid.T) {
 	}
 }
 
-// TestMain sets the default number of checks of random tests, because each check of TestModel takes long.
+// TestMain sets the default number of checks for randomized tests, because each check in TestModel is slow.
 func TestMain(m *testing.M) {
 	checks := "15"
 	if effort.Long {

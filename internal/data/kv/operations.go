@@ -16,7 +16,7 @@ const (
 	OpRevoke             Op = 7  // end Lease and delete its keys, at one revision
 	OpAdvanceClock       Op = 8  // move the lease clock forward and renew leases, as specified in Advance
 	OpChecksum           Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
-	OpBumpRevision       Op = 11 // skip the revisions up to Revision, with all history, and the IDs up to Lease
+	OpBumpRevision       Op = 11 // skip revisions up to Revision, dropping all history, and lease IDs up to Lease
 	OpCreateToken        Op = 12 // create Token
 	OpDeleteToken        Op = 13 // delete the token with the name in Key
 	OpLimitHistory       Op = 14 // set the limits of the history to Limits

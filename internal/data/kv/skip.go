@@ -19,7 +19,7 @@ func SkipTo(revision int64, now time.Time) int64 {
 	return min(max(revision+SpareRevisions, now.UnixMicro()), MaxRevision)
 }
 
-// Skip returns the command that makes revisions and new lease IDs continue after to, which is a result of SkipTo.
+// Skip returns the command that skips revisions and lease IDs up to the given value, which comes from SkipTo.
 func Skip(to int64) Command {
 	return Command{Op: OpBumpRevision, Revision: to, Lease: min(to, MaxSkippedLease)}
 }

@@ -152,7 +152,7 @@ func (s *State) widenedRoles(saved []SavedToken) map[string]bool {
 	return widened
 }
 
-// restoreToken creates one token of the command c.
+// restoreToken creates one of the tokens in c.
 func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next clock
 	// advances.

@@ -234,8 +234,8 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 	return OpResult{Op: o.Op, Entry: s.store(&old, o.Key, value, lease), Existed: existed}
 }
 
-// leaseFor returns the lease that a put attaches its key to, and creates it if necessary. current is the key's lease
-// before the put. Zero means no lease.
+// leaseFor returns the lease that a put attaches its key to, creating the lease if necessary. current is the key's
+// lease before the put. Zero means no lease.
 func (r *txnRun) leaseFor(o *TxnOp, current int64) int64 {
 	leases := &r.s.leases
 	if o.KeepLease && (o.TTL == 0 || leases.outlivesKey(current)) {

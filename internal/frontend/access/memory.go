@@ -96,7 +96,7 @@ func (b *Budget) Reserve(ctx context.Context, principal string, n int64) error {
 	}
 }
 
-// MayWait is like Slots.MayWait, for a request that has reserved a part of this budget.
+// MayWait is like Slots.MayWait, for a request that has reserved part of this budget.
 func (b *Budget) MayWait(principal string) bool { return b.bytes.mayWait(principal, b.Limit) }
 
 // Force reserves n bytes in any case, for memory that is already in use.

@@ -75,9 +75,9 @@ func withinShare(n, held, free, limit int64) bool {
 	return first || held <= free
 }
 
-// MayWait reports whether a request may start to wait for other clients, as a watch or a call for a lock does, while
-// used of limit slots are taken, including its own. An eighth must remain free for the requests that end such waits.
-// See "Waiters" in docs/decisions/limits.md.
+// MayWait reports whether a request may start waiting for other clients, as a watch or a lock request does. used is the
+// number of slots taken, including the request's own. An eighth of limit must remain free for the requests that end
+// such waits. See "Waiters" in docs/decisions/limits.md.
 //
 // Waiters need no counter of their own: each one takes its slots before this check, so the last one to pass it has
 // counted all the others.
@@ -86,8 +86,8 @@ func MayWait(used, limit int64) bool {
 	return limit-used >= spare
 }
 
-// MayWait is like the function MayWait, but also keeps a part of a token's share free: the token must hold fewer than
-// half as many slots as remain.
+// MayWait is like the function MayWait, but also keeps part of a token's share free: the token must hold fewer than
+// half as many slots as remain free.
 func (s *Slots) MayWait(principal string, limit int) bool { return s.mayWait(principal, int64(limit)) }
 
 func (s *Slots) mayWait(principal string, limit int64) bool {

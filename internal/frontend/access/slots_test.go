@@ -93,7 +93,7 @@ func BenchmarkSlots(b *testing.B) {
 	}
 }
 
-// Whatever the limit is, some requests can wait, and the same client still gets a slot to end their wait.
+// Whatever the limit, some requests can wait, and the same client still gets a slot to end their wait.
 func TestWaitersLeaveSlots(t *testing.T) {
 	for _, principal := range []string{"", "app"} {
 		for limit := 4; limit <= 200; limit++ {

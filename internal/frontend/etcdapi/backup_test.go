@@ -156,7 +156,7 @@ func (n *twoAPIs) startLeases() {
 	n.AdvanceClock(0)
 }
 
-// backedUp is what a restore keeps of an entry.
+// backedUp is the part of an entry that a restore preserves.
 type backedUp struct {
 	value string
 	ttl   time.Duration

@@ -52,8 +52,8 @@ type candidate struct {
 // candidatesFor returns the span that contains the keys of all candidates for a lock or an election.
 func candidatesFor(name []byte) kv.Span { return kv.Prefix(string(name) + "/") }
 
-// run waits until the candidate wins, and returns the header of the read that showed the win. It fails if there are too
-// many waiters, if this member becomes unavailable, or if the caller's credentials are revoked.
+// run waits until the candidate wins, and returns the header of the read that confirmed the win. It fails if there are
+// too many waiters, if this member becomes unavailable, or if the caller's credentials are revoked.
 func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	sender, err := c.s.caller(ctx)
 	if err != nil {
@@ -66,7 +66,7 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	}
 	defer c.s.releaseWatch(principal, memory)
 
-	// If the caller gives up, the candidate must leave at once. Later, a retry may have adopted its key.
+	// If the caller gives up, the candidate must leave at once, before a retry can adopt its key.
 	callOf(ctx).cancelable = true
 	ctx, cancel := c.s.untilUnavailable(ctx)
 	defer cancel()
@@ -86,8 +86,8 @@ func (c *candidate) mayWait(ctx context.Context, principal string) bool {
 	return c.s.mayWait(ctx, principal)
 }
 
-// acquireWithLease is like acquire. If the caller has no lease, it grants one, and revokes it after an error. Otherwise,
-// a caller that gives up while its key is being created would stay in the queue until the lease expires.
+// acquireWithLease is like acquire, but grants a lease if the caller has none, and revokes that lease on error. Without
+// the revocation, a caller that gave up while its key was being created would stay queued until the lease expired.
 func (c *candidate) acquireWithLease(ctx context.Context) (header *pb.ResponseHeader, err error) {
 	ownsLease := c.lease == 0
 	c.lease, err = c.s.leaseOrDefault(ctx, c.lease)
@@ -239,8 +239,8 @@ func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) e
 
 // leave deletes the key, unless it has been created again. It works even if the caller has given up.
 //
-// Candidates that give up together can overload the member, and no client would repeat the deletion. So leave retries
-// until the request timeout. If it fails, the key remains until its lease expires or is revoked.
+// Candidates that give up at the same time can overload the member, and no client would retry the deletion, so leave
+// retries until the request timeout. If it fails, the key remains until its lease expires or is revoked.
 func (c *candidate) leave(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.s.limits.DefaultTimeout)
 	defer cancel()

@@ -40,7 +40,7 @@ type rpcConn struct {
 	input   *bufio.Reader        // reads from a throttledReader
 	tls     *tls.ConnectionState // nil without TLS
 	addr    string               // the client's address
-	client  *conns.Conn          // the connection below
+	client  *conns.Conn          // the underlying connection
 	in, out conns.Frames
 	opening uint32 // the stream of the last header that gRPC has read; only the reading goroutine uses it
 	mu      struct {

@@ -90,7 +90,7 @@ const (
 // maxMessage returns the size in bytes above which a message is rejected before it is read.
 func (s *Server) maxMessage() int { return s.limits.MaxEtcdRequest() + messageMargin }
 
-// maxConnCalls returns the limit for concurrent calls on one gRPC connection.
+// maxConnCalls returns the maximum number of concurrent calls on one gRPC connection.
 func (s *Server) maxConnCalls() int {
 	return min(cmp.Or(s.limits.Etcd.Streams, maxStreams), maxStreams)
 }

@@ -14,7 +14,7 @@ import (
 // context, so each step is authorized, limited and audited like a call from that client. Lock and Campaign wait as a
 // candidate (see candidate.go).
 
-// These errors have etcd's texts, which clients compare, and codes that clients do not retry.
+// These errors use etcd's messages, which clients match on, and codes that clients do not retry.
 var (
 	errLockKeyGone      = status.Error(codes.FailedPrecondition, "mutex: session is expired")
 	errCampaignKeyGone  = status.Error(codes.FailedPrecondition, "election: not leader")
@@ -23,10 +23,10 @@ var (
 	errMissingLeaderKey = status.Error(codes.Unknown, `"leader" field must be provided`)
 )
 
-// defaultLockTTL is the TTL in seconds of the lease for a caller that names none, as in etcd.
+// defaultLockTTL is the TTL in seconds of the lease granted to a caller that does not specify one, as in etcd.
 const defaultLockTTL = 60
 
-// Lock returns when the caller holds the lock. It holds the lock as long as its lease exists. Lock fails as
+// Lock returns when the caller has acquired the lock, which is held as long as the lease exists. Lock fails as
 // soon as the key of a waiting caller is deleted.
 func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockResponse, error) {
 	c := &candidate{s: s, name: r.Name, lease: r.Lease, errGone: errLockKeyGone}
@@ -97,8 +97,8 @@ func (s *Server) leaseOrDefault(ctx context.Context, lease int64) (int64, error)
 	return granted.GetID(), err
 }
 
-// ifCreatedAt returns a transaction that executes ops if a key has a create revision. Zero means that the key does not
-// exist.
+// ifCreatedAt returns a transaction that executes ops if key has the given create revision. Zero means that the key
+// must not exist.
 func ifCreatedAt(key []byte, revision int64, ops ...*pb.RequestOp) *pb.TxnRequest {
 	created := &pb.Compare{
 		Key:         key,

@@ -147,7 +147,7 @@ func TestElectionService(t *testing.T) {
 	}
 }
 
-// Elections fail with the same codes and texts as in etcd.
+// Elections fail with the same codes and messages as in etcd.
 func TestElectionErrors(t *testing.T) {
 	s := serve(t).server
 	ctx := directCall(t)

@@ -150,7 +150,7 @@ func (s *Server) begin(ctx context.Context, principal string) (end func(), err e
 	return end, nil
 }
 
-// activate counts a call. If there is no other on the connection, it reserves one of the slots for active
+// activate counts a call. If the connection has no other calls, activate reserves one of the slots for active
 // connections, and reports whether this was possible.
 func (c *rpcConn) activate(principal string) bool {
 	c.mu.Lock()

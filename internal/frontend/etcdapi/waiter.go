@@ -6,7 +6,7 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// mayWait reports whether a call may start to wait for other clients. It checks the limits that the call already counts
+// mayWait reports whether a call may start waiting for other clients. It checks the limits that the call already counts
 // toward; see access.MayWait.
 func (s *Server) mayWait(ctx context.Context, principal string) bool {
 	if !s.active.MayWait(principal, s.limits.MaxConns) {
@@ -22,8 +22,8 @@ func (s *Server) mayWait(ctx context.Context, principal string) bool {
 	return budget.MayWait(budget.principal) && access.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
 }
 
-// acquireWatch reserves one of the slots for watches, and n bytes of memory. It reports whether both are available. If
-// so, the caller returns them with releaseWatch.
+// acquireWatch reserves a watch slot and n bytes of memory. It reports whether both were available. If so, the caller
+// must release them with releaseWatch.
 func (s *Server) acquireWatch(principal string, n int64) bool {
 	memory := &s.limits.Memory.Streams
 	if !s.access.Watches.Acquire(principal, access.MaxWatches) {

@@ -107,7 +107,7 @@ func TestWaitersLeaveRoom(t *testing.T) {
 	}
 }
 
-// Watches leave memory for the HTTP/2 requests of the HTTP API.
+// Watches leave memory for HTTP/2 requests to the HTTP API.
 func TestWatchesLeaveStreamMemory(t *testing.T) {
 	s := serve(t).server
 	for s.acquireWatch("", 1<<20) {
@@ -117,7 +117,7 @@ func TestWatchesLeaveStreamMemory(t *testing.T) {
 	}
 }
 
-// Waiters of the HTTP API cannot take the connections that those of etcd's API have left on this port.
+// HTTP API waiters cannot take the connections that etcd API waiters have left free on this port.
 func TestV1WaitersLeaveRoom(t *testing.T) {
 	s := serve(t).server
 	s.V1 = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
@@ -141,7 +141,7 @@ func TestV1WaitersLeaveRoom(t *testing.T) {
 	}
 }
 
-// proposeHook is a node that calls a function before each proposal, which fails only if the function does.
+// proposeHook is a node that calls a function before each proposal. The proposal fails only if the function does.
 type proposeHook struct {
 	*testNode
 	before func(context.Context) error
@@ -154,7 +154,7 @@ func (n proposeHook) Propose(ctx context.Context, c *kv.Command) (kv.Result, err
 	return n.testNode.Propose(context.WithoutCancel(ctx), c)
 }
 
-// A caller that gives up stops waiting for the store. It then leaves the queue, even if the member is briefly overloaded.
+// A caller that gives up stops waiting for the store and leaves the queue, even if the member is briefly overloaded.
 func TestCandidateLeavesOverloadedMember(t *testing.T) {
 	ctx, giveUp := context.WithCancel(directCall(t))
 	defer giveUp()

@@ -420,7 +420,7 @@ func TestImportFailureBeforeBadLine(t *testing.T) {
 	}
 }
 
-// A missing lease rejects the whole chunk.
+// A missing lease causes the whole chunk to be rejected.
 func TestImportLeases(t *testing.T) {
 	const body = `{"key":"a","value":"x","lease":"1"}` + "\n" + `{"key":"b","value":"x","lease":"7"}`
 	h, b := newReferenceAPI(t, testLimits())

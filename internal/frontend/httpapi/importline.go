@@ -222,7 +222,7 @@ const clockSkew = 24 * time.Hour
 // longer than a lease can last.
 //
 // It drops the entry's lease ID, even in a restore. Keys get new create revisions in the order of the lines, which can
-// change the winner of one of etcd's locks or elections. The previous winner must learn that its lease has ended.
+// change the winner of an etcd lock or election. The previous winner must learn that its lease has ended.
 func (e *importEntry) timeToLive(restore bool) bool {
 	if e.expires.IsZero() {
 		return true

@@ -10,7 +10,7 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-// However many clients watch the key of a lock, the holder can delete it, even with the same token and connection.
+// However many clients watch a lock key, the holder can delete it, even with the same token and connection.
 func TestWaitersLeaveRoom(t *testing.T) {
 	for _, x := range []struct {
 		name   string

@@ -140,8 +140,8 @@ func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 	return c.api.backend.Unavailable()
 }
 
-// mayWait reports whether the request may start to wait for other clients. It checks the limits that the request already
-// counts toward; see access.MayWait.
+// mayWait reports whether the request may start waiting for other clients. It checks the limits that the request
+// already counts toward; see access.MayWait.
 func (c *Call) mayWait() bool {
 	a := c.api
 	principal := c.req.Principal()

@@ -47,14 +47,14 @@ type Joiner struct {
 
 	previous   map[uint64]uint64 // instance IDs from the previous round, by member ID; nil if a cluster exists
 	waitReason atomic.Value      // a string that says what this member is waiting for
-	logged     string            // the message and the reason that were logged last
+	logged     string            // the most recently logged message and reason
 }
 
 // pollInterval is the time between two rounds of queries while a member is missing.
 const pollInterval = 100 * time.Millisecond
 
-// startGracePeriod is how long it is normal for the other members of a new cluster not to respond, because they are
-// still starting. Only tests change it.
+// startGracePeriod is how long unresponsive members of a new cluster are assumed to be still starting.
+// Only tests change it.
 var startGracePeriod = 10 * time.Second
 
 // Enter waits until this member is in a cluster, and returns the member table.
@@ -84,8 +84,8 @@ func (j *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 	}
 }
 
-// logWait logs what the member is waiting for and why, unless it has just logged the same. It omits the reason while
-// other members may still be starting, so that a healthy start logs no errors.
+// logWait logs what the member is waiting for and why, unless that would repeat the last message. It omits the reason
+// while other members may still be starting, so that a healthy start logs no errors.
 func (j *Joiner) logWait(why error, othersAreStarting bool) {
 	message := "waiting for " + j.awaited()
 	reason := zap.String("error", why.Error())

@@ -81,7 +81,7 @@ func TestJoinErrors(t *testing.T) {
 	}
 }
 
-// A member that has not started yet becomes an error only after a while. Other problems are logged at once.
+// A member that has not started yet is logged as an error only after a grace period. Other problems are logged at once.
 func TestWaitIsLogged(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	j := &Joiner{Log: zap.New(core)}

@@ -125,7 +125,7 @@ type passingSearch struct {
 	milestones []milestone
 }
 
-// runSearches runs only the first search with the race detector.
+// runSearches runs the searches, or only the first one if the race detector is enabled.
 func runSearches(t *testing.T, searches []passingSearch) {
 	for _, s := range abridged(searches) {
 		t.Run(s.name, func(t *testing.T) {
@@ -143,7 +143,7 @@ func runSearches(t *testing.T, searches []passingSearch) {
 	}
 }
 
-// abridged returns only the first case with the race detector. The searches use a single goroutine.
+// abridged returns only the first case if the race detector is enabled. The searches use a single goroutine.
 func abridged[T any](cases []T) []T {
 	if effort.Race {
 		return cases[:1]

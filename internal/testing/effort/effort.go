@@ -3,7 +3,7 @@
 //	go test ./...             less than a minute, with nothing but Go
 //	go test -tags long ./...  everything, which may need other programs or root
 //
-// A test that can do more or less of the same work calls Pick. A test that is always slow, measures real time or needs
+// A test that can scale its workload up or down calls Pick. A test that is always slow, measures real time or needs
 // another program belongs in a file with the build tag long.
 package effort
 
