@@ -86,7 +86,7 @@ func newCatalog(t *testing.T) *catalog {
 		name := protoreflect.FullName(methods[path])
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 		if err != nil {
-			t.Fatalf("cannot attack %s; import its description: %v", path, err)
+			t.Fatalf("cannot attack %s; import its descriptor: %v", path, err)
 		}
 		m := d.(protoreflect.MethodDescriptor)
 		op := &openapitest.Operation{Method: http.MethodPost, Path: path}

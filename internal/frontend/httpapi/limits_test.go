@@ -151,7 +151,7 @@ func memberLimits() []limitRow {
 			countText(access.MaxWatches) + "; they also [leave room](decisions/limits.md#waiters) for other requests",
 			"429",
 		},
-		{"concurrent exports, undos, lists of changes and range history reads", countText(config.MaxExports), "429"},
+		{"concurrent exports, undos and lists of changes", countText(config.MaxExports), "429"},
 		{"concurrent imports in chunks", countText(maxImports) + ", at most half of `--max-in-flight`", "429"},
 		{
 			"concurrent reads of older revisions",
