@@ -21,6 +21,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/poll"
 )
 
@@ -41,7 +42,9 @@ func TestSlowStreamsAreDisconnected(t *testing.T) {
 		n.server.limits.MaxHeap, n.server.limits.AbortLog = x.maxHeap, zap.NewNop()
 		n.put(t, "e/1", "")
 		near, _ := net.Pipe()
-		ctx := peer.NewContext(directCall(t), &peer.Peer{LocalAddr: n.server.newConn(near, near).LocalAddr()})
+		conn := n.server.newConn(near, near)
+		conn.client = &conns.Conn{}
+		ctx := peer.NewContext(directCall(t), &peer.Peer{LocalAddr: conn.LocalAddr()})
 		callOf(ctx).Authorization = []string{"Bearer " + n.token(t, "app", kv.AllRights)}
 		out, ended := &slowStream{ctx: ctx, conn: near, request: x.request}, make(chan error, 1)
 		go func() { ended <- n.server.stream(out, n.server, x.handler) }()
