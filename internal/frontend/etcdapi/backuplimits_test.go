@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/testing/effort"
 )
 
 // filler drives a state to its limits with valid commands. It hard-codes few of the limits; instead, it adds data until
@@ -199,7 +200,7 @@ func describeState(s *kv.State) map[string]any {
 
 // A state with every size and counter at its limit survives both formats, and so does the result.
 func TestRestoreAtTheLimits(t *testing.T) {
-	for seed := range uint64(8) {
+	for seed := range effort.Pick[uint64](2, 8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			f := filler{t: t, rand: rand.New(rand.NewPCG(seed, 0)), state: kv.NewClusterState()}
 			f.addUsers(seed%2 == 1)

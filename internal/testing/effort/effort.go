@@ -7,9 +7,10 @@
 // another program belongs in a file with the build tag long.
 package effort
 
-// Pick returns the argument for the current level.
+// Pick returns the argument for the current level. With the race detector, which makes tests many times slower, it
+// always returns normal.
 func Pick[T any](normal, long T) T {
-	if Long {
+	if Long && !Race {
 		return long
 	}
 	return normal
