@@ -253,7 +253,7 @@ func TestTxnReservesResult(t *testing.T) {
 				if row.freedAfter > 0 {
 					<-time.After(row.freedAfter)
 					others = 0
-					budget.Release("", budget.Used())
+					budget.Release("", budget.Limit-row.free) // Used may include a concurrent attempt to reserve
 				}
 				a := <-done
 				if took := time.Since(start); a.Status != row.status || took != row.took {
