@@ -266,7 +266,7 @@ var etcdPortRights = []struct{ request, etcd, users string }{
 	{"GET /v1/members", "maintenance/status {}", allUsers}, // MemberList also responds to clients without a token
 	{"GET /v1/whoami", "maintenance/status {}", allUsers},
 	// These come last, because they discard the history.
-	{"DELETE /v1/changes?all=true", `kv/compaction {"revision":REVISION,"physical":true}`, "root all"},
+	{"DELETE /v1/changes?all=true", `kv/compaction {"revision":REVISION}`, "root all"},
 	{`POST /v1/kv?restore=true {"end":true,"items":0,"revision":9}`, "auth/user/list {}", "root"},
 }
 

@@ -43,8 +43,8 @@ func TestAuthors(t *testing.T) {
 	expect("in the archive", want)
 	apply(t, s, dropThrough(1))
 	expect("after a drop", want[:7])
-	apply(t, s, Command{Op: OpEraseHistory, Revision: 2})
-	expect("after an erase", want[:6])
+	apply(t, s, Command{Op: OpEraseHistory})
+	expect("after an erase", nil)
 }
 
 // describeRevisions returns the number, the author and the keys of each revision, newest first.

@@ -470,7 +470,7 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	once("create-token", createToken("t", 0, Rights{Grants: []Grant{{Prefix: "key", Write: true}}}))
 	once("limit-token", limit("t", Limits{Keys: 1}))
 	once("delete-token", Command{Op: OpDeleteToken, Key: "t"})
-	once("erase", Command{Op: OpEraseHistory, Revision: s.Revision()})
+	once("erase", Command{Op: OpEraseHistory})
 	advances("expire", n/maxAdvanceKeys, 2, 70_000)
 	run("", MaxResults, func(i int) Command {
 		return Command{Op: OpDelete, Key: "none", IdempotencyKey: &IdempotencyKey{Key: benchKey(i)}}

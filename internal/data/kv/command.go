@@ -45,7 +45,7 @@ type Command struct {
 	IdempotencyKey *IdempotencyKey
 
 	Checksum *Checksum      // OpChecksum
-	Revision int64          // OpBumpRevision, OpCompact, OpDropHistory, OpEraseHistory: from 0 to 2^60
+	Revision int64          // OpBumpRevision, OpCompact, OpDropHistory: from 0 to 2^60
 	Limits   *HistoryLimits // OpLimitHistory
 	Token    *Token         // OpCreateToken
 	Update   *Update        // OpUpdateToken
@@ -315,8 +315,8 @@ type Result struct {
 	Lease   *Lease     // OpGrant, OpKeepAlive
 	Txn     *TxnResult // OpTxn
 
-	// AlreadyCompacted reports that an OpCompact or an OpEraseHistory had no effect, because the history was already
-	// compacted that far. It is neither stored nor part of checksums.
+	// AlreadyCompacted reports that an OpCompact had no effect, because the history was already compacted that far.
+	// It is neither stored nor part of checksums.
 	AlreadyCompacted bool
 	// Changed reports whether the command changed keys, the history, a token, the set of leases or a lease's TTL. It is
 	// neither stored nor part of checksums.

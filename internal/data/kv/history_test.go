@@ -173,7 +173,7 @@ func TestBeforeDrop(t *testing.T) {
 	apply(t, s, limitHistory(0, 200))                                                 // three events
 	apply(t, s, put("a", ""), put("b", ""), put("c", ""), put("d", ""), put("e", "")) // revisions 1 to 5
 	apply(t, s, Command{Op: OpDeleteRange}, put("a", ""))                             // 6 exceeds the limit alone
-	apply(t, s, put("b", ""), dropThrough(7), Command{Op: OpEraseHistory, Revision: 8})
+	apply(t, s, put("b", ""), dropThrough(7), Command{Op: OpEraseHistory})
 	apply(t, s, put("c", ""), Command{Op: OpBumpRevision, Revision: 20}, put("d", ""))
 	apply(t, s, limitHistory(0, 0), put("e", ""), put("e", ""))
 	apply(t, s.Clone(), put("clone", ""))

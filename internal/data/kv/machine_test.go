@@ -155,7 +155,7 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 		c.Lease = m.lease(t)
 	case OpLimitHistory:
 		c.Limits = drawHistoryLimits(t)
-	case OpCompact, OpDropHistory, OpEraseHistory:
+	case OpCompact, OpDropHistory:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-100, -5, -1, 0, 1}).Draw(t, "compact"))
 	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))

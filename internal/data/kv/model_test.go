@@ -239,9 +239,8 @@ func (m *model) shorten(op Op, to int64) Result {
 		r.AlreadyCompacted = hidden
 		m.oldest = max(m.oldest, to)
 	case OpEraseHistory:
-		r.AlreadyCompacted = hidden && to <= m.compacted
-		m.oldest = max(m.oldest, to)
-		m.compacted = max(m.compacted, to)
+		m.oldest = m.revision
+		m.compacted = m.revision
 	case OpDropHistory:
 		m.compacted = max(m.compacted, to)
 	}

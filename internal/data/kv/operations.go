@@ -26,7 +26,7 @@ const (
 	OpCredentialsChanged Op = 19 // refuse the commands whose credentials were checked earlier
 	OpRestoreTokens      Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
 	OpAuth               Op = 21 // change users or roles as specified in Auth
-	OpEraseHistory       Op = 22 // drop the history up to Revision, and remove its values from memory and snapshots
+	OpEraseHistory       Op = 22 // drop the whole history, and remove its values from memory and snapshots
 )
 
 // OpGet reads keys. It exists only in transactions, so it has no row in operations.
@@ -279,8 +279,8 @@ var operations = [...]operation{
 	OpEraseHistory: {
 		name:     "erase history",
 		level:    1,
-		fields:   []field{fieldRevision},
-		validate: validateRevision,
+		fields:   []field{},
+		validate: alwaysValid,
 		allowed:  (*State).mayWriteAllKeys,
 		grows:    never,
 		estimate: noKeysOrLeases,

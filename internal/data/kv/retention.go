@@ -117,20 +117,13 @@ func (s *State) compact(c *Command, _ uint64) Result {
 	return Result{Revision: s.revision, AlreadyCompacted: oldest > 0 && to <= oldest}
 }
 
-// eraseHistory compacts the history, and also drops its revisions up to c.Revision, so that no client can read them.
-// Unlike etcd, it also drops the events of c.Revision itself, because they contain the previous values. As with
-// dropHistory, a block that also has later revisions stays in memory; with the current revision, there is none.
-func (s *State) eraseHistory(c *Command, index uint64) Result {
-	h := &s.history
-	to := min(c.Revision, s.revision)
-	result := s.compact(c, index)
-	if to > h.compacted {
-		result.AlreadyCompacted = false
-	}
-
-	s.dropThrough(to)
-	h.releaseTrimmed()
-	return result
+// eraseHistory drops the whole history, so that neither memory nor later snapshots contain a replaced value. That
+// includes the events of the current revision, because they contain the previous values.
+func (s *State) eraseHistory(*Command, uint64) Result {
+	s.history.oldest = s.revision
+	s.dropThrough(s.revision)
+	s.history.releaseTrimmed()
+	return Result{Revision: s.revision}
 }
 
 // Excess returns the latest revision that must be dropped to meet the following limit, or 0 if the limit is met: the

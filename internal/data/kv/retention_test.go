@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
-	"slices"
 	"testing"
 	"time"
 )
@@ -132,7 +131,7 @@ func TestTotalLimit(t *testing.T) {
 		case i%500 == 499:
 			c = Command{Op: OpDeleteRange}
 		case i%700 == 350:
-			c = Command{Op: OpEraseHistory, Revision: s.History().Compacted() + 3}
+			c = dropThrough(s.History().Compacted() + 3)
 		case i%5 == 0:
 			c = del(c.Key)
 		}
@@ -144,7 +143,7 @@ func TestTotalLimit(t *testing.T) {
 		}
 
 		used := s.Memory() + s.History().Bytes()
-		droppedTooMuch := c.Op != OpEraseHistory && s.History().Compacted() > compacted && used < total/2
+		droppedTooMuch := c.Op != OpDropHistory && s.History().Compacted() > compacted && used < total/2
 		if used > total || droppedTooMuch || s.Hash() != restarted.Hash() {
 			t.Fatalf("step %d: %d bytes, hashes %x and %x", i, used, s.Hash(), restarted.Hash())
 		}
@@ -235,8 +234,8 @@ func TestCompactKeepsEvents(t *testing.T) {
 	}
 }
 
-// After OpEraseHistory with the current revision, a snapshot has no value that was replaced or deleted, wherever that
-// was stored, even if its revision had been compacted or dropped before. With an earlier revision, later ones remain.
+// After OpEraseHistory, a snapshot has no value that was replaced or deleted, wherever that was stored, even if its
+// revision had been compacted or dropped before.
 func TestEraseHistory(t *testing.T) {
 	for name, tt := range map[string]struct {
 		recent int64
@@ -255,17 +254,12 @@ func TestEraseHistory(t *testing.T) {
 			for i := range 10 {
 				apply(t, s, put("a", fmt.Sprint(i)), put("b", fmt.Sprint(i)))
 			}
-			want := events(s, 6)
 			apply(t, s, tt.before)
 			if !bytes.Contains(snapshot(t, nil, s), []byte("SECRET")) {
 				t.Fatal("the secret is already gone")
 			}
 
-			apply(t, s, Command{Op: OpEraseHistory, Revision: 5})
-			if got := events(s, 0); !slices.Equal(got, want) || s.History().Compacted() != 5 {
-				t.Errorf("compacted %d, events\n%v\nwant\n%v", s.History().Compacted(), got, want)
-			}
-			apply(t, s, Command{Op: OpEraseHistory, Revision: s.Revision()})
+			apply(t, s, Command{Op: OpEraseHistory})
 			if bytes.Contains(snapshot(t, nil, s), []byte("SECRET")) {
 				t.Error("the snapshot contains the secret")
 			}

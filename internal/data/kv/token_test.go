@@ -107,7 +107,7 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"renew this lease with a shorter TTL", Command{Op: OpKeepAlive, Lease: 3, TTL: time.Second}, false},
 		{"bump the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
 		{"compact the history", Command{Op: OpCompact, Revision: 2}, false},
-		{"erase the history", Command{Op: OpEraseHistory, Revision: 2}, false},
+		{"erase the history", Command{Op: OpEraseHistory}, false},
 		{"drop the history", dropThrough(2), false},
 		{"limit the history", limitHistory(1, 1), false},
 		{"create a token", createToken("mine", 0, Rights{}), false},

@@ -59,7 +59,7 @@ func TestAuditRecordsChanges(t *testing.T) {
 	for i, command := range []kv.Command{ // each is a change only the first time
 		{Op: kv.OpPut, Key: "a", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}}, {Op: kv.OpDelete, Key: "a"},
 		{Op: kv.OpPut, Key: "b", If: kv.Precondition{Kind: kv.CheckAbsent}}, txn(kv.TxnOp{Op: kv.OpDeleteRange}),
-		{Op: kv.OpCompact, Revision: 99}, {Op: kv.OpEraseHistory, Revision: 99}, {Op: kv.OpBumpRevision, Revision: 99},
+		{Op: kv.OpCompact, Revision: 99}, {Op: kv.OpEraseHistory}, {Op: kv.OpBumpRevision, Revision: 99},
 		{Op: kv.OpGrant, Lease: 7, TTL: time.Hour}, {Op: kv.OpKeepAlive, Lease: 7, TTL: time.Minute}, {Op: kv.OpRevoke, Lease: 7},
 		{Op: kv.OpCreateToken, Token: &kv.Token{Name: "t"}},
 		{Op: kv.OpUpdateToken, Key: "t", Update: &kv.Update{Hash: [32]byte{1}}}, {Op: kv.OpDeleteToken, Key: "t"},

@@ -46,23 +46,22 @@ func TestCompactionOnlyHidesRevisions(t *testing.T) {
 	}
 }
 
-// A physical compaction drops the history, even if an ordinary one has already reached its revision.
+// A physical compaction is an ordinary one. Maintenance jobs set this option, and must not make undo impossible.
 func TestPhysicalCompaction(t *testing.T) {
 	n := serve(t)
 	n.put(t, "k", "2", "k", "3", "k", "4", "k", "5")
 	for _, step := range []struct {
-		request   string
-		err       error
-		compacted int64
+		request string
+		err     error
 	}{
-		{"revision: 4", nil, 0},
-		{"revision: 4", rpctypes.ErrGRPCCompacted, 0},
-		{"revision: 4 physical: true", nil, 4},
-		{"revision: 4 physical: true", rpctypes.ErrGRPCCompacted, 4},
-		{"revision: 6 physical: true", rpctypes.ErrGRPCFutureRev, 4},
+		{"revision: 3", nil},
+		{"revision: 3 physical: true", rpctypes.ErrGRPCCompacted},
+		{"revision: 4 physical: true", nil},
+		{"revision: 4", rpctypes.ErrGRPCCompacted},
+		{"revision: 6 physical: true", rpctypes.ErrGRPCFutureRev},
 	} {
 		_, err := n.server.Compact(directCall(t), parse[pb.CompactionRequest](t, step.request))
-		if got := n.Changes().Compacted(); !errors.Is(err, step.err) || got != step.compacted {
+		if got := n.Changes().Compacted(); !errors.Is(err, step.err) || got != 0 {
 			t.Errorf("%+v: %v, compacted %d", step, err, got)
 		}
 	}

@@ -391,8 +391,8 @@ func (s *Server) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb
 	return out, nil
 }
 
-// Compact makes the history before a revision unavailable through this API, on all members. Undo can still reach it,
-// unless the compaction is physical.
+// Compact makes the history before a revision unavailable through this API, on all members. Undo can still reach it.
+// The option physical only asks etcd to respond after the work is done, so it makes no difference here.
 //
 // If several clients compact to the same revision, only one of them succeeds: Kubernetes relies on this. The first
 // check does not see compactions that are in progress, so the state machine decides.
@@ -406,15 +406,11 @@ func (s *Server) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Comp
 		return nil, err
 	case r.Revision > h.Revision():
 		return nil, rpctypes.ErrGRPCFutureRev
-	case r.Revision < 0, !r.Physical && r.Revision <= h.Oldest() && h.Oldest() > 0:
+	case r.Revision < 0, r.Revision <= h.Oldest() && h.Oldest() > 0:
 		return nil, rpctypes.ErrGRPCCompacted
 	}
 
-	command := kv.Command{Op: kv.OpCompact, Revision: r.Revision}
-	if r.Physical {
-		command.Op = kv.OpEraseHistory
-	}
-	res, err := s.propose(ctx, r, command)
+	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpCompact, Revision: r.Revision})
 	if err == nil && res.AlreadyCompacted {
 		err = rpctypes.ErrGRPCCompacted
 	}

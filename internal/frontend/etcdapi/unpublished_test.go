@@ -94,7 +94,7 @@ func TestReplayKeepsRevisionsWhole(t *testing.T) {
 }
 
 // A watch that has received everything gets all later changes, even if they leave the history before they are published:
-// because a command exceeds it, because a client compacts it, or because a restore skips revisions.
+// because a command exceeds it, because a client erases it, or because a restore skips revisions.
 func TestWatchOutlivesHistory(t *testing.T) {
 	n := serve(t)
 	w := n.watch(t)
@@ -103,7 +103,7 @@ func TestWatchOutlivesHistory(t *testing.T) {
 	w.want("0@1 created", "1@1 created")
 	n.Lagging.Store(true)
 	n.put(t, "a/1", "x", "a/2", "x", "b", "x") // revisions 2 to 4
-	n.do(t, kv.Command{Op: kv.OpEraseHistory, Revision: 3})
+	n.do(t, kv.Command{Op: kv.OpEraseHistory})
 	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}})
 	n.do(t, kv.Command{Op: kv.OpDeleteRange})
 	n.do(t, kv.Command{Op: kv.OpBumpRevision, Revision: 100})

@@ -173,7 +173,7 @@ func contains(spans []kv.Span, key string) bool {
 	return next > 0 && spans[next-1].Contains(key)
 }
 
-// eraseHistory serves DELETE /v1/changes, which has the effect of a physical compaction through etcd's API.
+// eraseHistory serves DELETE /v1/changes.
 func (c *Call) eraseHistory() error {
 	if !c.opt.isOn(optAll) {
 		return &httpError{
@@ -182,7 +182,7 @@ func (c *Call) eraseHistory() error {
 			hint:   "use all=true to erase it",
 		}
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpEraseHistory, Revision: kv.MaxRevision})
+	res, err := c.execute(kv.Command{Op: kv.OpEraseHistory})
 	if err != nil {
 		return err
 	}

@@ -107,7 +107,7 @@ func (im *importer) bumpFloor() error {
 
 	// A store that is already above the floor skips no revisions, so its history must be discarded explicitly.
 	if im.done.Revision > floor {
-		_, err := im.propose(kv.Command{Op: kv.OpEraseHistory, Revision: im.done.Revision})
+		_, err := im.propose(kv.Command{Op: kv.OpEraseHistory})
 		return err
 	}
 	return nil

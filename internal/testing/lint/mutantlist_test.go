@@ -106,10 +106,10 @@ var mutants = []mutant{
 		test:   "TestExcessKeepsLargeDelete",
 	},
 	{
-		name:   "a physical compaction only hides the history",
+		name:   "erasing only hides the history",
 		file:   "internal/data/kv/retention.go",
-		before: "s.dropThrough(to)\n\th.releaseTrimmed()",
-		after:  "h.releaseTrimmed()",
+		before: "s.dropThrough(s.revision)\n\ts.history.releaseTrimmed()",
+		after:  "s.history.releaseTrimmed()",
 		test:   "TestEraseHistory",
 	},
 	{

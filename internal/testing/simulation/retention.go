@@ -34,7 +34,7 @@ func (h *history) shorten() {
 	command := &kv.Command{Op: kv.OpLimitHistory, Limits: &historyLimits}
 	if to := h.deliveredToAll() - int64(h.rand.IntN(50)); to > h.compacted && h.rand.Chance(0.2) {
 		h.compacted = to
-		command = &kv.Command{Op: engine.Pick(h.rand, []kv.Op{kv.OpDropHistory, kv.OpEraseHistory}), Revision: to - 1}
+		command = &kv.Command{Op: kv.OpDropHistory, Revision: to - 1}
 	}
 	h.w.proposeAndForget(p, command)
 }
