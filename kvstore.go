@@ -389,6 +389,12 @@ func (s *kvstore) replaces(id uint64) bool {
 	return ok && current.ID == s.cfg.ID
 }
 
+// position returns the index of this member in the member table, or -1, and the number of members.
+func (s *kvstore) position() (index, members int) {
+	table := s.node.Table()
+	return table.Index(s.cfg.ID), len(table.Members)
+}
+
 // catchUp waits until this member has every write that was acknowledged before the call. Unlike a read, it keeps trying
 // without a leader, so that a backup does not fail merely because the other members start a little later.
 func (s *kvstore) catchUp(ctx context.Context) error {

@@ -49,8 +49,9 @@ type Schedule struct {
 	// Secrets returns the current cluster secrets, if any. The first one signs backups, and all are trusted.
 	Secrets func() []secret.Secret
 
-	Cluster, Member uint64                   // part of the file names
-	Replaces        func(member uint64) bool // reports whether Member is the successor of another member
+	Cluster, Member uint64                      // part of the file names
+	Replaces        func(member uint64) bool    // reports whether Member is the successor of another member
+	Position        func() (index, members int) // returns the index of Member among all members, or -1
 
 	CatchUp func(ctx context.Context) error              // waits until the member has the current data
 	Summary func() replica.Summary                       // returns the size of the data
@@ -113,6 +114,7 @@ func (s *Schedule) Run(ctx context.Context) {
 	var pausedUntil time.Time
 	watchdog := time.AfterFunc(s.Every+hangTime, func() { writeTask.Report(s.Log, errHung) })
 	defer watchdog.Stop()
+	s.stagger(ctx)
 	for ctx.Err() == nil {
 		watchdog.Reset(s.Every + hangTime)
 		untilDue := s.untilDue(ctx, time.Since(started))
@@ -125,6 +127,21 @@ func (s *Schedule) Run(ctx context.Context) {
 		pausedUntil = time.Now().Add(min(interval, s.Every))
 		s.reportWrite(ctx, err)
 	}
+}
+
+// stagger delays the schedule by this member's share of the interval, so that members that start together do not load
+// all disks at the same moment. One delay is enough, because each later check and backup is timed from an earlier one.
+// The first member does not wait.
+func (s *Schedule) stagger(ctx context.Context) {
+	index, members := s.Position()
+	if index <= 0 {
+		return
+	}
+	s.untilDue(ctx, 0) // Status shows the existing backups in the meantime
+
+	// The delay counts from the election of a leader, for which the first member's backup waits too.
+	_ = s.CatchUp(ctx) // runOnce reports the error if it persists
+	wait.Sleep(ctx, min(interval, s.Every)*time.Duration(index)/time.Duration(members))
 }
 
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.

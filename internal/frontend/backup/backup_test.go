@@ -58,6 +58,7 @@ func schedule(dir string) *Schedule {
 		Cluster:  0xabc,
 		Member:   3,
 		Replaces: func(uint64) bool { return false },
+		Position: func() (int, int) { return 0, 1 },
 		CatchUp:  func(context.Context) error { return nil },
 		Summary:  func() replica.Summary { return replica.Summary{Keys: 1} },
 		Write:    export,
@@ -434,4 +435,59 @@ func TestBackupKeepsReserve(t *testing.T) {
 			t.Errorf("files: %q; %d failures", got, s.Failures())
 		}
 	})
+}
+
+// The second of three members starts each backup a third of the interval later than the first member would.
+func TestBackupsAreStaggered(t *testing.T) {
+	for name, c := range map[string]struct {
+		every    time.Duration
+		existing string        // the time of an earlier backup
+		growsAt  time.Duration // when the store doubles
+		want     string        // the starts of the next two backups
+	}{
+		"overdue":  {time.Hour, "19991231T120000", 9 * time.Hour, "[20s 1h0m20s]"},
+		"doubled":  {time.Hour, "19991231T235000", 30 * time.Second, "[1m20s 2m20s]"},
+		"frequent": {3 * time.Second, "19991231T120000", 9 * time.Hour, "[1s 4s]"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			s := schedule(t.TempDir())
+			write(t, s.Dir, named(1, c.existing))
+			s.Every = c.every
+			s.Position = func() (int, int) { return 1, 3 }
+			s.Summary = func() replica.Summary { return replica.Summary{Keys: 1 + int(time.Since(began)/c.growsAt)} }
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			var starts []time.Duration
+			s.Write = func(ctx context.Context, w io.Writer) error {
+				starts = append(starts, time.Since(began))
+				if len(starts) == 2 {
+					stop()
+				}
+				return export(ctx, w)
+			}
+			s.Run(ctx)
+			if fmt.Sprint(starts) != c.want {
+				t.Errorf("%s: backups started after %v, want %s", name, starts, c.want)
+			}
+		})
+	}
+}
+
+// A large backup is synced before it is complete. The file is closed here, so that the first sync fails.
+func TestBackupIsSyncedWhileWritten(t *testing.T) {
+	temp, err := os.CreateTemp(t.TempDir(), "")
+	if err := errors.Join(err, temp.Close()); err != nil {
+		t.Fatal(err)
+	}
+	line := `{"key":"k","value":"` + strings.Repeat("v", 1<<20) + `"}` + "\n"
+	var writeErr error
+	content := Content{Write: func(_ context.Context, w io.Writer) error {
+		_, writeErr = io.WriteString(w, strings.Repeat(line, 6))
+		return writeErr
+	}}
+	_, err = Save(t.Context(), temp, io.Discard, temp.Name()+".ndjson", content)
+	if writeErr == nil {
+		t.Errorf("6 MiB were written without a sync; the result is %v", err)
+	}
 }

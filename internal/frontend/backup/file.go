@@ -102,7 +102,7 @@ type namer func(end api.Trailer, sum []byte) string
 // saveAs is like Save, for a path that depends on the content. It always calls name, also after an error.
 func saveAs(ctx context.Context, temp *os.File, out io.Writer, name namer, c Content) (api.Trailer, error) {
 	written := sha256.New()
-	end, err := c.Copy(ctx, io.MultiWriter(out, written))
+	end, err := c.Copy(ctx, io.MultiWriter(storage.NewSyncWriter(temp, out), written))
 	path := name(end, written.Sum(nil))
 	if err == nil {
 		err = readBack(ctx, temp, path, written.Sum(nil))

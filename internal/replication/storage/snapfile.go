@@ -187,7 +187,7 @@ func (s *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) 
 
 // fillSnapshot replaces the content of f with a snapshot, and syncs f.
 func (s *Store) fillSnapshot(f *os.File, head []byte, state *kv.State, reserve int64) (size int64, err error) {
-	w := s.newSyncWriter(f, reserve)
+	w := s.newSnapshotWriter(f, reserve)
 	buffered := bufio.NewWriterSize(w, 256<<10)
 	if err := kv.WriteSnapshot(buffered, head, state); err != nil {
 		return 0, err
@@ -206,30 +206,45 @@ func NoRoom(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// syncWriter syncs after every 4 MiB, because one large sync at the end would delay the log's syncs
-// on the same disk. It fails after Store.Interrupt.
-type syncWriter struct {
-	reserveWriter
-	written, unsynced int64 // bytes
-}
-
 const syncEvery = 4 << 20
 
-func (s *Store) newSyncWriter(f *os.File, reserve int64) *syncWriter {
-	return &syncWriter{reserveWriter: reserveWriter{store: s, file: f, reserve: reserve}}
+// NewSyncWriter returns a writer that writes to out, which is f or wraps it. It syncs f after every 4 MiB, because one
+// large sync at the end would delay the log's syncs on the same disk. The caller must still sync the end of the file.
+func NewSyncWriter(f *os.File, out io.Writer) io.Writer { return &syncWriter{file: f, out: out} }
+
+type syncWriter struct {
+	file     *os.File
+	out      io.Writer
+	unsynced int // bytes
 }
 
 func (w *syncWriter) Write(p []byte) (int, error) {
-	if w.store.interrupted.Load() {
-		return 0, errs.Stopping
-	}
-	n, err := w.reserveWriter.Write(p)
-	w.written += int64(n)
-	w.unsynced += int64(n)
+	n, err := w.out.Write(p)
+	w.unsynced += n
 	if err == nil && w.unsynced >= syncEvery {
 		w.unsynced = 0
 		err = fileutil.Fdatasync(w.file)
 	}
+	return n, err
+}
+
+// snapshotWriter writes a snapshot file, and syncs it as it grows. It fails after Store.Interrupt.
+type snapshotWriter struct {
+	store   *Store
+	out     io.Writer
+	written int64 // bytes
+}
+
+func (s *Store) newSnapshotWriter(f *os.File, reserve int64) *snapshotWriter {
+	return &snapshotWriter{store: s, out: NewSyncWriter(f, reserveWriter{store: s, file: f, reserve: reserve})}
+}
+
+func (w *snapshotWriter) Write(p []byte) (int, error) {
+	if w.store.interrupted.Load() {
+		return 0, errs.Stopping
+	}
+	n, err := w.out.Write(p)
+	w.written += int64(n)
 	return n, err
 }
 
@@ -356,7 +371,7 @@ func (s *Store) receiveInto(f *os.File, body io.Reader, fits func(SnapshotHeader
 	if limited { // without a limit, a member that runs out of memory would do so again at each start
 		body = io.LimitReader(body, s.MaxState+1)
 	}
-	w := s.newSyncWriter(f, s.Reserve)
+	w := s.newSnapshotWriter(f, s.Reserve)
 	head, err := kv.VerifySnapshot(bufio.NewReaderSize(io.TeeReader(body, w), 256<<10))
 	if limited && w.written > s.MaxState { // before err, which would only say that the snapshot is incomplete
 		return fmt.Errorf("%w: this member can load snapshots of up to %d MiB; give it more memory",
