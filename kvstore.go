@@ -409,7 +409,8 @@ func (s *kvstore) catchUp(ctx context.Context) error {
 }
 
 // export writes all keys to w, including every write that was acknowledged before the call. Unlike a linearizable Read,
-// it works on a member that is out of space, because the backup may go to another disk.
+// it works on a member that is out of space, because the backup may go to another disk. It fails with
+// errs.BackupAborted if writes need the memory of the old values that it holds.
 func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 	waitCtx, cancel := context.WithTimeout(ctx, s.cfg.MaxTimeout) // the log then shows why there is no backup
 	defer cancel()
@@ -420,6 +421,9 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	return s.data.Read(ctx, 0, true, func(v *kv.View) error {
+		limits := frontend.Limits{MaxHeap: s.quota.MaxHeap, AbortLog: s.log}
+		ctx, pin := frontend.PinBackup(ctx, s, &limits, func() {}) // a write to a file cannot be interrupted
+		defer pin.Release()
 		return httpapi.WriteExport(ctx, w, v, s.cfg.AlwaysAuthenticates())
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"reflect"
 	"runtime"
@@ -355,6 +356,26 @@ func TestBackupIsUpToDate(t *testing.T) {
 		c.wait("a backup", func() bool { return f.store.export(c.ctx(), &b) == nil })
 		if !strings.Contains(b.String(), `"late"`) {
 			t.Errorf("the backup is %q", b.String())
+		}
+	})
+}
+
+// A scheduled backup gives up its old values if writes need the memory.
+func TestBackupGivesWayToWrites(t *testing.T) {
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "old")
+		n.store.quota.MaxHeap = 100
+		r, w := io.Pipe()
+		go func() { w.CloseWithError(n.store.export(t.Context(), w)) }()
+		time.Sleep(time.Second)
+
+		n.mustPut("k", "new")
+		_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpEraseHistory})
+		must(t, err)
+		time.Sleep(time.Second)
+		if _, err := io.ReadAll(r); !errors.Is(err, errs.BackupAborted) {
+			t.Errorf("the backup ended with %v", err)
 		}
 	})
 }

@@ -19,13 +19,20 @@ var errTruncated = errors.New("the backup is truncated: its last line is missing
 // it. Backup also returns that line, which has the number of keys. o may be nil.
 //
 // The backup includes the tokens that this client may manage, with the hashes of their secrets.
+//
+// If the member aborts the backup because writes need its memory, the error is [api.CodeMemoryLow].
 func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end api.Trailer, err error) {
 	r := request{method: http.MethodGet, path: "/v1/kv", query: "tokens=true&" + o.query().Encode(), repeatable: true}
 	r.set("Accept", "application/x-ndjson, application/problem+json")
 	r.readResponse = func(_ http.Header, body io.Reader) error {
-		r.repeatable = false // because a part of the backup may have been written to w
+		r.final = true // another attempt would append to what has been written to w
 		var last lastLine
-		if _, err := io.Copy(io.MultiWriter(w, &last), body); err != nil {
+		_, err := io.Copy(io.MultiWriter(&last, w), body)
+		var aborted Error
+		if json.Unmarshal(last, &aborted) == nil && aborted.Code != "" { // this is also the cause of err
+			return &aborted
+		}
+		if err != nil {
 			return err
 		}
 		if json.Unmarshal(last, &end) != nil || !end.End {
@@ -42,12 +49,14 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end a
 	return end, err
 }
 
-// lastLine is a writer that keeps only the last line, of at most 256 bytes.
+// lastLine is a writer that keeps only the last line, of at most maxLastLine bytes.
 type lastLine []byte
 
+const maxLastLine = 1024 // enough for a trailer or an error
+
 func (l *lastLine) Write(p []byte) (int, error) {
-	*l = append(*l, p[max(0, len(p)-256):]...)
-	*l = (*l)[max(0, len(*l)-256):]
+	*l = append(*l, p[max(0, len(p)-maxLastLine):]...)
+	*l = (*l)[max(0, len(*l)-maxLastLine):]
 	if i := bytes.LastIndexByte(bytes.TrimSuffix(*l, []byte("\n")), '\n'); i >= 0 {
 		*l = (*l)[i+1:]
 	}

@@ -55,6 +55,7 @@ type request struct {
 
 	endpoint  uint32    // of the latest attempt, as Client.current
 	sentAt    time.Time // start of the latest attempt
+	final     bool      // the latest attempt must not be followed by another one
 	uncertain bool      // an earlier attempt may have taken effect, or may do so later
 	// minTimeout is the minimum time for an attempt: twice that of the slowest error response. With
 	// less time, an attempt could end without a response, and the outcome of a write would be
@@ -148,7 +149,7 @@ func (c *Client) switchEndpoint(at uint32) { c.current.CompareAndSwap(at, at+1) 
 // yet.
 func (r *request) shouldRetry(e *Error, others bool) bool {
 	switch {
-	case e == nil:
+	case e == nil, r.final:
 		return false
 	case e.Outcome == api.OutcomeUnknown && !r.repeatable:
 		return false // the request could take effect twice

@@ -3,9 +3,12 @@ package client
 import (
 	"context"
 	"errors"
+	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
@@ -166,6 +169,27 @@ func TestTruncatedBackup(t *testing.T) {
 		end, err := cl.Backup(t.Context(), &out, nil)
 		if (err == nil) != c.good || out.String() != c.body || c.good && end.Revision != 7 {
 			t.Errorf("%d bytes: %v, %v", len(c.body), end, err)
+		}
+	}
+}
+
+// If the connection breaks during a backup, no second backup is appended to it, and the error gives the reason.
+func TestInterruptedBackup(t *testing.T) {
+	aborted := `{"status":507,"code":"memory_low","detail":"` + strings.Repeat("long ", 80) + `"}` + "\n"
+	for body, want := range map[string]string{
+		`{"key":"a","value_b64":"AA`:               io.ErrUnexpectedEOF.Error(),
+		`{"key":"a","value":"b"}` + "\n" + aborted: "long long",
+	} {
+		breaks := func(req *http.Request) (*http.Response, error) {
+			resp, err := responds(200, body)(req)
+			resp.Body = io.NopCloser(io.MultiReader(resp.Body, iotest.ErrReader(io.ErrUnexpectedEOF)))
+			return resp, err
+		}
+		cl, _ := newFake(t, breaks, responds(200, `{"end":true,"items":0,"revision":7}`+"\n"))
+		var out strings.Builder
+		_, err := cl.Backup(t.Context(), &out, nil)
+		if err == nil || !strings.Contains(err.Error(), want) || out.String() != body {
+			t.Errorf("wrote %q, and returned %v; want %s", out.String(), err, want)
 		}
 	}
 }

@@ -9,8 +9,10 @@ package host
 import (
 	"context"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -100,10 +102,25 @@ func UsedMemory() int64 {
 	return int64(obtained - returned)
 }
 
-// NextLiveHeap returns an upper bound on LiveHeap after the next collection, given the settings of Tuner.
-func NextLiveHeap() int64 {
-	alive := LiveHeap()
-	return alive + growth(alive, shareServing)
+// confirmed holds the result of the latest collection that LiveHeapExceeds has forced.
+var confirmed struct {
+	sync.Mutex
+	liveHeap int64
+}
+
+// LiveHeapExceeds reports whether the live heap is above limit bytes. LiveHeap includes everything that was allocated
+// during the last collection, which can be a lot on a busy machine, so a second collection must confirm a high value.
+// Callers wait for that collection, and share its result until the next one.
+func LiveHeapExceeds(limit int64) bool {
+	confirmed.Lock()
+	defer confirmed.Unlock()
+	live := LiveHeap()
+	if live > limit && live != confirmed.liveHeap {
+		runtime.GC()
+		live = LiveHeap()
+		confirmed.liveHeap = live
+	}
+	return live > limit
 }
 
 // LiveHeap returns how many bytes were alive after the last collection, including stacks and globals. Go's GC

@@ -426,6 +426,8 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return status.Error(codes.InvalidArgument, err.Error())
 	case errors.Is(err, errs.ReadsTooMuch), errors.Is(err, errs.ExceedsMemory):
 		return status.Errorf(codes.InvalidArgument, "etcdserver: %v; %s", err, errs.Find(err).Hint)
+	case errors.Is(err, errs.BackupAborted):
+		return status.Errorf(codes.Aborted, "etcdserver: snapshot aborted: %v; %s", err, errs.Find(err).Hint)
 	case errors.Is(err, errs.Unsupported):
 		return status.Error(codes.Unimplemented, err.Error())
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

@@ -289,7 +289,9 @@ func textMemory(m proto.Message) int64 {
 
 // write sends a message, in a field with the given name if it is not empty.
 func (j *jsonStream) write(m proto.Message, name string) error {
-	defer j.s.newPin(j.ctx).Begin().Release()
+	if _, isSnapshot := m.(*pb.SnapshotResponse); !isSnapshot { // a snapshot has its own pin
+		defer j.s.newPin(j.ctx).Begin().Release()
+	}
 	defer j.s.releaseResults(j.ctx) // this reservation also covers each entry's field names
 	if n := textMemory(m); n > smallResponse {
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
@@ -146,3 +147,27 @@ func (s *slowStream) SendMsg(any) (err error) {
 }
 
 func smallResponses(m *access.Memory) *access.Budget { return &m.Calls }
+
+// A client that is still reading learns why its snapshot was aborted.
+func TestAbortedSnapshot(t *testing.T) {
+	n := serve(t)
+	for _, key := range "abcdefghij" { // more than the client and the connection buffer
+		n.put(t, string(key), strings.Repeat("v", chunkBytes))
+	}
+	core, logs := observer.New(zap.WarnLevel)
+	n.server.limits.MaxHeap = 1
+	n.server.limits.AbortLog = zap.New(core)
+	options := []grpc.DialOption{grpc.WithStaticStreamWindowSize(64 << 10)}
+	stream, err := n.dial(t, clientv3.Config{DialOptions: options}).Snapshot(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stream.Close()
+	poll.Until(t, "the snapshot is aborted", func() bool {
+		n.Apply(kv.Command{Op: kv.OpPut, Key: "a"}, kv.Command{Op: kv.OpEraseHistory})
+		return logs.Len() > 0
+	})
+	if _, err := io.Copy(io.Discard, stream); err == nil || !strings.Contains(err.Error(), "old values") {
+		t.Errorf("the snapshot ended with %v", err)
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -143,7 +144,9 @@ func (s *rpcStream) RecvMsg(m any) error {
 
 // SendMsg waits until there is memory for the message.
 func (s *rpcStream) SendMsg(m any) error {
-	if _, isEvents := m.(*eventMessage); !isEvents { // a watchStream holds one pin for many such messages
+	switch m.(type) {
+	case *eventMessage, *pb.SnapshotResponse: // the handler holds one pin for many such messages
+	default:
 		defer s.pin.Begin().Release()
 	}
 	r, err := s.s.newReply(s.Context(), m.(proto.Message), sizeOf(m.(proto.Message)))

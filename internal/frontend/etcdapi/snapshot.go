@@ -54,14 +54,16 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 			"as an administrator; to use snapshots with etcd, add the user root with the role root")
 	}
 
-	defer s.newPin(ctx).Begin().Release()
-	file, err := etcdsnap.New(state, s.access.AlwaysAuthenticates(), ctx.Err)
+	pinned, pin := frontend.PinBackup(ctx, s.node, &s.limits, func() { disconnect(ctx) })
+	defer pin.Release()
+	file, err := etcdsnap.New(state, s.access.AlwaysAuthenticates(), func() error { return context.Cause(pinned) })
 	if err != nil {
 		return err
 	}
 	r, w := io.Pipe()
 	defer r.Close() // ends the goroutine
 	go func() { w.CloseWithError(file.Write(w)) }()
+	context.AfterFunc(pinned, func() { w.CloseWithError(context.Cause(pinned)) })
 	return s.sendSnapshot(out, r, file.Size())
 }
 

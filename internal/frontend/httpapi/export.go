@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"sync"
@@ -11,7 +13,9 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 )
 
 // An export has all entries of a span at one revision, one per line (application/x-ndjson), and an api.Trailer as the
@@ -21,7 +25,8 @@ import (
 // the tokens before it writes a key (see anonymous.go).
 //
 // The trailer guarantees that the export is complete. It is therefore written only after the read has succeeded. After
-// an error, the connection is aborted, so that clients that ignore the trailer detect the error as well.
+// an error, the connection is aborted, so that clients that ignore the trailer detect the error as well. If the
+// export has to free its memory (see frontend.PinBackup), it first sends an api.Error in place of the trailer.
 
 var headerNDJSON = []string{"application/x-ndjson"}
 
@@ -65,6 +70,8 @@ func (c *Call) export() error {
 			return err
 		}
 		release()
+		pinned, pin := frontend.PinBackup(context.Background(), c.api.backend, &c.api.limits, c.interruptWrite)
+		c.pin = pin
 
 		c.exportHeaders(v)
 		if c.opt.isOn(optTokens) {
@@ -78,7 +85,7 @@ func (c *Call) export() error {
 			if len(p.buf) == 1 && p.err == nil { // a piece was sent
 				p.err = flush.Flush()
 			}
-			return p.err
+			return cmp.Or(p.err, context.Cause(pinned))
 		})
 		if err != nil {
 			return err
@@ -96,6 +103,12 @@ func (c *Call) export() error {
 		return err
 	case p.err != nil:
 		c.counted = statusClientClosed
+	case errors.Is(err, errs.BackupAborted):
+		problem := errs.Find(err)
+		c.counted = problem.Status
+		p.buf = appendLine(p.buf, problem)
+		p.done()
+		_ = flush.Flush() // an error means that the client has left
 	default:
 		c.counted = http.StatusInternalServerError
 		c.api.log.Error("export aborted", zap.Int64("revision", end.Revision), zap.Error(err))
@@ -157,7 +170,7 @@ func WriteExport(ctx context.Context, w io.Writer, v *kv.View, authRequired bool
 		e.Protected = protected
 		buf = write(append(e.StreamJSON(buf, write), '\n'))
 		if err == nil {
-			err = ctx.Err()
+			err = context.Cause(ctx)
 		}
 		return err
 	})

@@ -41,12 +41,14 @@ func (c *Call) reserveResponse(n int64, mayWait bool) error {
 // pinData must be called before a response waits for the client while it refers to the store's data.
 func (c *Call) pinData() {
 	if c.pin == nil {
-		c.pin = frontend.NewPin(c.api.backend, &c.api.limits, func() {
-			// A deadline in the past ends a write that is stuck. This fails only in tests.
-			_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0))
-		})
+		c.pin = frontend.NewPin(c.api.backend, &c.api.limits, c.interruptWrite)
 	}
 	c.pin.Begin()
+}
+
+// interruptWrite ends a write that is stuck, and makes all later ones fail.
+func (c *Call) interruptWrite() {
+	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0)) // fails only in tests
 }
 
 // releaseResponse undoes reserveResponse and pinData.

@@ -2,8 +2,10 @@ package httpapi
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -72,5 +74,61 @@ func TestHeldData(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// slowClient takes some time for each write, unless it is disconnected.
+type slowClient struct {
+	*httptest.ResponseRecorder
+	delay        time.Duration
+	disconnected chan struct{}
+}
+
+func (w slowClient) Write(p []byte) (int, error) {
+	select {
+	case <-time.After(w.delay):
+		return w.ResponseRecorder.Write(p)
+	case <-w.disconnected:
+		return 0, io.ErrClosedPipe
+	}
+}
+
+func (w slowClient) SetWriteDeadline(time.Time) error {
+	close(w.disconnected)
+	return nil
+}
+
+// An export that holds old data is aborted only if memory is low. A client that is still reading learns why.
+func TestExportGivesWayToWrites(t *testing.T) {
+	for _, tt := range []struct {
+		maxHeap int64
+		delay   time.Duration
+		want    string // a regular expression for the body
+		panics  any
+	}{
+		{1 << 50, 300 * time.Millisecond, `\n{"end":true.*\n$`, nil},
+		{1, 300 * time.Millisecond, `}\n{"type":.*old values.*"memory_low".*\n$`, http.ErrAbortHandler},
+		{1, time.Minute, `^$`, http.ErrAbortHandler},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l := testLimits()
+			l.MaxHeap = tt.maxHeap
+			l.AbortLog = zap.NewNop()
+			h, b := newReferenceAPI(t, l)
+			value := strings.Repeat("v", pieceBytes)
+			b.do(put("a", value), put("b", value), put("c", value))
+			time.AfterFunc(150*time.Millisecond, func() { b.do(put("c", ""), kv.Command{Op: kv.OpEraseHistory}) })
+
+			w := slowClient{httptest.NewRecorder(), tt.delay, make(chan struct{})}
+			defer func() {
+				body := w.Body.String()
+				if got := recover(); got != tt.panics || !regexp.MustCompile(tt.want).MatchString(body) {
+					t.Errorf("%+v: ended with %v after %q", tt, got, body[max(0, len(body)-400):])
+				}
+			}()
+			r := httptest.NewRequest("GET", "/v1/kv", nil)
+			r.Header.Set("Accept", "application/x-ndjson")
+			h.ServeHTTP(w, r)
+		})
 	}
 }
