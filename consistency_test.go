@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -568,6 +569,44 @@ func TestRenewalsInOneCall(t *testing.T) {
 			if entries := n.store.state.Applied.At() - before; entries >= leases {
 				t.Errorf("%d renewals took %d log entries", leases, entries)
 			}
+		}
+	})
+}
+
+// Each lease of a batch is extended. Renew also waits for a renewal that turns out to need the log only after the leader
+// has responded.
+func TestBatchExtendsEachLease(t *testing.T) {
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		deadline := func(id int64) int64 {
+			l, _ := n.store.data.Clone().Lease(id)
+			return l.Deadline
+		}
+		var renewals []*frontend.Renewal
+		before := map[int64]int64{}
+		for id := int64(1); id <= 4; id++ {
+			for _, op := range []kv.Op{kv.OpGrant, kv.OpKeepAlive} { // the first renewal needs the log
+				_, err := n.store.Propose(c.ctx(), &kv.Command{Op: op, Lease: id, TTL: 10 * time.Minute})
+				must(t, err)
+				c.wait("the lease to start", func() bool { return deadline(id) != 0 })
+			}
+			before[id] = deadline(id)
+			renewals = append(renewals, &frontend.Renewal{Command: &kv.Command{Op: kv.OpKeepAlive, Lease: id}})
+		}
+
+		resume := n.hang()
+		var renewing sync.WaitGroup
+		renewing.Go(func() { n.store.Renew(c.ctx(), renewals) })
+		synctest.Wait()
+		late := renewals[3]
+		late.Command.TTL = time.Hour // it now differs from the lease's TTL, as if another client had changed that
+		resume()
+		renewing.Wait()
+		if late.Err != nil || late.Result.Lease == nil || late.Result.Lease.TTL != time.Hour {
+			t.Errorf("the renewal that needed the log: %+v", late)
+		}
+		for id, old := range before {
+			c.wait(fmt.Sprint("a later deadline for lease ", id), func() bool { return deadline(id) > old })
 		}
 	})
 }

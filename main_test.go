@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/frontend/backup"
 	"pontoon/internal/replication/storage"
 )
 
@@ -39,6 +41,34 @@ func (s *server) runFor(d time.Duration) error {
 }
 
 func (s *server) diskIsClosed() bool { return errors.Is(s.disk.DeleteOldFiles(), errs.Stopping) }
+
+// Members that share a directory start their backups at different times, and do not delete each other's files.
+func TestMembersShareBackupDirectory(t *testing.T) {
+	dir := t.TempDir()
+	share := func(cfg *config.Config) {
+		cfg.BackupDir = dir
+		cfg.BackupEvery = 3 * time.Second
+		cfg.BackupKeep = 1
+	}
+	withCluster(t, 3, share, func(t *testing.T, c *testCluster) {
+		c.leader().mustPut("k", "v")
+		ctx, cancel := context.WithTimeout(t.Context(), 2900*time.Millisecond)
+		defer cancel()
+		var running sync.WaitGroup
+		for _, n := range c.nodes {
+			s := &server{cfg: n.store.cfg, log: zap.NewNop(), store: n.store, disk: &storage.Store{Dir: n.store.cfg.DataDir}}
+			must(t, s.scheduleBackups(1))
+			running.Go(func() { s.backups.Run(ctx) })
+		}
+		running.Wait()
+
+		all, err := backup.List(t.Context(), dir)
+		must(t, err)
+		if len(all) != 3 || all[0].Time.Equal(all[1].Time) || all[1].Time.Equal(all[2].Time) {
+			t.Errorf("the backups are %v, want three with different times", all)
+		}
+	})
+}
 
 // The disk is closed only after all goroutines have ended. One that hangs delays the exit, but does not prevent it.
 // A member that has retired then exits too, because its successor would run in the same process.

@@ -58,6 +58,23 @@ func TestUndoFromBody(t *testing.T) {
 	})
 }
 
+// The restored values must not refer to the read buffer, which later lines overwrite.
+func TestUndoFromLargeBody(t *testing.T) {
+	_, b, addr := serveReference(t)
+	var entries []string
+	var reads []httpStep
+	for letter := 'a'; letter <= 'z'; letter++ {
+		key := "a/" + string(letter)
+		value := strings.Repeat(string(letter), lineBuffer/8)
+		entries = append(entries, key+"="+value)
+		reads = append(reads, httpStep{call: "GET /" + key, status: 200, text: value})
+	}
+	runSteps(t, addr, b, []httpStep{
+		{call: "POST /v1/undo?restore=true&prefix=a/", body: backupOf(entries...), status: 200, text: `~"put":26,`},
+	})
+	runSteps(t, addr, b, reads)
+}
+
 // A plan shows whether the values in the body equal those in the store, so it needs the right to read them.
 func TestUndoFromBodyChecksRights(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
