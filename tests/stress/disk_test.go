@@ -241,10 +241,16 @@ const smallDisk = 320 << 20
 
 func newSmallDiskCluster(t *testing.T, n int, flags ...string) *smallDiskCluster {
 	t.Helper()
+	return newClusterOnDisks(t, n, smallDisk, flags...)
+}
+
+// newClusterOnDisks is like newSmallDiskCluster, with disks of another size.
+func newClusterOnDisks(t *testing.T, n int, diskBytes int64, flags ...string) *smallDiskCluster {
+	t.Helper()
 	s := &smallDiskCluster{harness.NewCluster(t, n, flags...), harness.NewSmallDisks(t)}
 	s.Enter = func(_ int, start func()) { s.disks.Do(start) }
 	for id := 1; id <= n; id++ {
-		s.disks.Mount(s.DataDir(id), s.image(id), smallDisk)
+		s.disks.Mount(s.DataDir(id), s.image(id), diskBytes)
 	}
 	return s
 }

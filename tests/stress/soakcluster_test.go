@@ -143,13 +143,13 @@ func (s *soak) round(faults func()) {
 	s.progress.Rounds++
 	s.progress.Elapsed, s.saved = s.progress.Elapsed+time.Since(s.saved), time.Now()
 	s.progress.save(s.T, *soakDir)
-	s.announce(s.progress.String())
+	announce(s.T, s.progress.String())
 }
 
 // announce logs an event with its time, for comparison with the logs of the members.
-func (s *soak) announce(event string) {
-	s.T.Helper()
-	s.T.Log(time.Now().UTC().Format(time.TimeOnly), event)
+func announce(t *testing.T, event string) {
+	t.Helper()
+	t.Log(time.Now().UTC().Format(time.TimeOnly), event)
 }
 
 // backUpAndRestore replaces all data with a new backup. Each round adds a key that all later ones must find.

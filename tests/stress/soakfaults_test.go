@@ -40,7 +40,7 @@ func (s *soak) injectFaults() {
 	attack.Wait()
 
 	id, delay := pick(s.r, s.IDs()), 10+s.r.IntN(300) // ms; much slower disks need a longer election timeout
-	s.announce(fmt.Sprintf("syncs of member %d take %d ms", id, delay))
+	announce(s.T, fmt.Sprintf("syncs of member %d take %d ms", id, delay))
 	slow := harness.Inject(s.Procs[id], "-e", "trace=fsync,fdatasync",
 		"-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay*1000))
 	poll.Until(s.T, "a slow sync", func() bool { return len(slow.Injected()) > 0 })
@@ -83,7 +83,7 @@ func (s *soak) injectFault() {
 	// Certificates allow clocks to differ by less than two days.
 	id, hours := pick(s.r, s.IDs()), s.r.IntN(47)-23
 	f := s.randomFault()
-	s.announce(fmt.Sprintf("set the clock of member %d to %+d h; %s", id, hours, f.name))
+	announce(s.T, fmt.Sprintf("set the clock of member %d to %+d h; %s", id, hours, f.name))
 	s.writeClock(id, hours)
 	date, err := http.ParseTime(s.insist(id, http.MethodGet, "/v1/status", "", http.StatusOK).Header.Get("Date"))
 	if err != nil || time.Until(date).Round(time.Hour) != time.Duration(hours)*time.Hour {
@@ -110,7 +110,7 @@ func (s *soak) nextAttack() func() {
 	a := s.intruder
 	a.ports = []string{soakAddr(survivor, 2379), soakAddr(survivor, 2381)}
 	a.until, a.rand = time.Now().Add(2*time.Second), rand.New(rand.NewPCG(s.r.Uint64(), 0))
-	s.announce("attack with " + name)
+	announce(s.T, "attack with "+name)
 	return func() { all[name](&a) }
 }
 
@@ -118,7 +118,7 @@ func (s *soak) nextAttack() func() {
 func (s *soak) upgrade() {
 	before := s.Procs[survivor].Status()
 	move := func(binary string, flags ...string) {
-		s.announce(fmt.Sprintf("restart each member with %s %v", binary, flags))
+		announce(s.T, fmt.Sprintf("restart each member with %s %v", binary, flags))
 		s.Binary = binary
 		for _, id := range s.IDs() {
 			s.c.WaitForWrites(20)
