@@ -249,13 +249,6 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		if took > 2*time.Second {
 			t.Errorf("detected after %v", took)
 		}
-		c.wait("the snapshot to be quarantined", func() bool {
-			_, err := os.Stat(bad.disk.SnapshotPath(snapshot))
-			return errors.Is(err, os.ErrNotExist)
-		})
-		if left, _ := filepath.Glob(filepath.Join(bad.disk.SnapshotDir(), "*"+storage.DivergedSuffix)); len(left) != 1 {
-			t.Errorf("quarantined: %v", left)
-		}
 		bad.onLoop(func() {
 			if s, err := bad.node.rules.MemLog().Snapshot(); err == nil {
 				t.Errorf("the member would send the snapshot of entry %d", s.GetMetadata().GetIndex())
@@ -271,6 +264,9 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		n := c.start(bad.id)
 		if got := n.node.status.Load().SnapshotIndex; got != 1 {
 			t.Errorf("started from the snapshot of entry %d", got)
+		}
+		if _, err := os.Stat(n.disk.SnapshotPath(snapshot)); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("the snapshot with wrong data was not deleted: %v", err)
 		}
 		n.mustGet("wrong", "right")
 		c.check()
@@ -397,8 +393,8 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		if got := n.node.status.Load().SnapshotIndex; got != good {
 			t.Errorf("the member wrote a snapshot of entry %d", got)
 		}
-		n.onLoop(func() {})
-		if names, _ := filepath.Glob(filepath.Join(n.disk.SnapshotDir(), "*")); len(names) != 2 {
+		synctest.Wait() // the previous snapshot is deleted in the background
+		if names, _ := filepath.Glob(filepath.Join(n.disk.SnapshotDir(), "*")); len(names) != 1 {
 			t.Errorf("files: %v", names)
 		}
 		c.stop(1)

@@ -134,16 +134,16 @@ func (s *kvstore) readCommits(commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 	}
 }
 
-// recordSnapshot asks the raft loop to record a snapshot file in the WAL, and returns the oldest snapshot to keep. It
-// returns false if the loop has ended, which also happens if the snapshot cannot be recorded.
-func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) {
-	done := make(chan uint64, 1)
-	s.node.recordSnapshot(written, func(oldest uint64) { done <- oldest })
+// recordSnapshot asks the raft loop to record a snapshot file in the WAL. It returns false if the loop has ended, which
+// also happens if the snapshot cannot be recorded.
+func (s *kvstore) recordSnapshot(written fsm.Snapshot) bool {
+	done := make(chan struct{})
+	s.node.recordSnapshot(written, func() { close(done) })
 	select {
-	case oldest = <-done:
-		return oldest, true
+	case <-done:
+		return true
 	case <-s.node.doneC:
-		return 0, false
+		return false
 	}
 }
 
@@ -567,6 +567,9 @@ func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FS
 func (s *kvstore) startCore(g *wait.Group, commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {
 		g.Go("snapshot writer", func(context.Context) { machine.WriteSnapshot(h, state) })
+	}
+	machine.StartPurge = func(index uint64) {
+		g.Go("snapshot deletion", func(context.Context) { machine.Purge(index) })
 	}
 	g.Go("raft loop", func(ctx context.Context) { s.reportFailure(s.node.serveChannels(ctx)) })
 	g.Go("WAL writer", func(context.Context) { s.reportFailure(s.node.writeWAL()) })

@@ -203,8 +203,8 @@ func (n *simNode) Commits() <-chan *fsm.Commit       { return n.commitC }
 func (n *simNode) SnapshotRequests() <-chan struct{} { return n.snapReqC }
 func (n *simNode) PendingCommits() int               { return n.pendingCommits.Len() }
 
-func (n *simNode) RecordSnapshot(s fsm.Snapshot, done func(uint64)) { n.recordSnapshot(s, done) }
-func (n *simNode) Writes() <-chan *storage.Write                    { return n.walC }
+func (n *simNode) RecordSnapshot(s fsm.Snapshot, done func()) { n.recordSnapshot(s, done) }
+func (n *simNode) Writes() <-chan *storage.Write              { return n.walC }
 
 func (n *simNode) Write(w *storage.Write) func() {
 	err := n.write(w)

@@ -139,7 +139,7 @@ func TestLogStartsAfterSnapshot(t *testing.T) {
 	})
 }
 
-// A member keeps two snapshots, and the log from the older one on. It can start from the older one.
+// A member keeps one snapshot and the log after it.
 func TestPurge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disktest.SmallSegments(t, 16<<10)
@@ -149,9 +149,9 @@ func TestPurge(t *testing.T) {
 		n.mustPut("last", "x")
 		want := n.stateHash()
 		var files []uint64
-		c.wait("two snapshots, and only one segment that starts before the older one", func() bool {
+		c.wait("one snapshot, and only one segment that starts before it", func() bool {
 			var err error
-			if files, err = n.disk.Snapshots(); err != nil || len(files) != n.cfg.KeepSnapshots || files[0] < 100 {
+			if files, err = n.disk.Snapshots(); err != nil || len(files) != 1 || files[0] < 100 {
 				return false
 			}
 			before := 0
@@ -167,13 +167,34 @@ func TestPurge(t *testing.T) {
 			return before == 1
 		})
 		c.stop(1)
-		for _, f := range files[1:] {
-			disktest.Rewrite(t, n.disk.SnapshotPath(f), func(b []byte) []byte { return b[:len(b)-1] })
-		}
 		n = c.start(1)
 		c.leader().mustGet("last", "x")
 		if got := n.stateHash(); got != want {
-			t.Error("the older snapshot leads to other data")
+			t.Error("the snapshot leads to other data")
+		}
+	})
+}
+
+// The previous snapshot is deleted within two seconds, even if no client writes after the new one.
+func TestIdleClusterPurges(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.TickInterval = config.Default().TickInterval })
+		c.leader().mustPut("k", "first")
+		c.waitForCheckpoint()
+		c.leader().mustPut("k", "v")
+		begin := time.Now()
+		for _, n := range c.nodes {
+			n.mustGet("k", "v")
+			n.node.requestSnapshot()
+		}
+		for _, n := range c.nodes {
+			c.wait("only the new snapshot", func() bool {
+				files, err := n.disk.Snapshots()
+				return err == nil && len(files) == 1 && files[0] > 1
+			})
+		}
+		if took := time.Since(begin); took > 2*time.Second {
+			t.Errorf("deleted after %v", took)
 		}
 	})
 }

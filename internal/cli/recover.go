@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 
@@ -10,6 +11,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/storage"
 )
 
 func recoverCommand() *cobra.Command {
@@ -47,6 +49,10 @@ other members back, start them without their old data and with --replace.`,
 		encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
 		log := zap.New(zapcore.NewCore(encoder, zapcore.AddSync(c.ErrOrStderr()), zap.WarnLevel))
 		a, err := join.ForceNewCluster(c.Context(), dir, id, dryRun, log)
+		backups := (&config.Config{DataDir: dir}).DefaultBackupDir()
+		if errors.Is(err, storage.ErrDamaged) {
+			return fmt.Errorf("%w; without --backup-dir, the member keeps its backups in %s", err, backups)
+		}
 		if err != nil {
 			return err
 		}
@@ -60,8 +66,9 @@ Its commit index was %d and its log ends at %d. Entries in between are now commi
 even if no client received a reply; later writes may be lost.
 Start it as before. Start the others without their old data, with --replace, and with this member in --cluster.
 pontoon undo cannot reach earlier changes; to get keys from an earlier backup, use pontoon restore DIR --prefix P.
+Without --backup-dir, the member keeps its backups in %s.
 The old files are in %s; delete them when you are sure that nothing is missing.
-`, a.ID, a.Table.ClusterID, a.Committed, a.Last, filepath.Join(dir, "replaced"))
+`, a.ID, a.Table.ClusterID, a.Committed, a.Last, backups, filepath.Join(dir, "replaced"))
 		return err
 	})
 	return c

@@ -244,7 +244,6 @@ func TestReadmeNames(t *testing.T) {
 		"max-value-bytes":     "1MiB",
 		"catch-up-bytes":      "16MiB",
 		"max-data-bytes":      "half of the container's or machine's memory",
-		"keep-snapshots":      "2",
 	} {
 		if flags[name] != value {
 			t.Errorf("the default of --%s is %s, but the documents describe it as %s", name, flags[name], value)

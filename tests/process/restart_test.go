@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -99,15 +98,8 @@ func TestProcessBinary(t *testing.T) {
 	n = s.Procs[1]
 	check()
 
-	// Without the newest snapshot, the member starts from the previous one and the log.
+	// Without its snapshot, the member needs a backup.
 	n.Kill()
-	snaps, err := filepath.Glob(filepath.Join(s.DataDir(1), "snap", "*.snap.db"))
-	if err != nil || len(snaps) < 2 {
-		t.Fatalf("snapshots %v, %v; want at least two", snaps, err)
-	}
-	slices.Sort(snaps)
-	harness.Must(t, os.Remove(snaps[len(snaps)-1]))
-	s.Start(1)
-	n = s.Procs[1]
-	check()
+	harness.Must(t, os.RemoveAll(filepath.Join(s.DataDir(1), "snap")))
+	s.Spawn(1, "--backup-dir=my-backups").WantFailure(1, "keeps its backups in my-backups")
 }

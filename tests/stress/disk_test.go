@@ -295,13 +295,7 @@ func TestDiskFull(t *testing.T) {
 	}
 	leader := s.Leader()
 	for _, id := range []int{leader, s.Others(leader)[0]} {
-		fill := func() {
-			spare := s.path(id, "snap/spare.tmp") // an old snapshot, whose space the next one would reuse
-			if err := os.Remove(spare); err != nil && !errors.Is(err, os.ErrNotExist) {
-				t.Fatal(err)
-			}
-			s.fill(id, 1<<20) // less than a snapshot
-		}
+		fill := func() { s.fill(id, 1<<20) } // less than a snapshot
 		fill()
 		took := s.waitForStatus(id, http.StatusServiceUnavailable)
 		t.Logf("member %d rejected writes after %v", id, took.Round(time.Millisecond))
@@ -489,8 +483,7 @@ func TestDiskUsageIsBounded(t *testing.T) {
 			harness.Must(t, err)
 			return len(files)
 		}
-		// The next snapshot reuses spare.tmp.
-		return count("wal/*.wal") <= 2 && count("snap/*.snap.db") == 2 && count("snap/*") == 2+count("snap/spare.tmp")
+		return count("wal/*.wal") <= 2 && count("snap/*") == 1
 	})
 	s.Procs[1].Kill()
 	s.Start(1)

@@ -234,10 +234,12 @@ func TestDescriptors(t *testing.T) {
 	if got := open(); got > limit*9/10 {
 		t.Errorf("%d of %d descriptors are open", got, limit)
 	}
-	for dir, want := range map[string]int{"wal/*-*.wal": 2, "snap/*.snap.db": 2} {
-		if files, err := filepath.Glob(filepath.Join(s.DataDir(1), dir)); err != nil || len(files) < want {
-			t.Errorf("%s: %v %v", dir, files, err)
-		}
+	if last := filepath.Base(harness.LastSegment(t, s.DataDir(1))); strings.HasPrefix(last, "0000000000000000-") {
+		t.Error("the log has no new segment")
+	}
+	if snaps, err := filepath.Glob(filepath.Join(s.DataDir(1), "snap/*.snap.db")); err != nil || len(snaps) == 0 ||
+		filepath.Base(slices.Max(snaps)) == "0000000000000001.snap.db" {
+		t.Errorf("there is no new snapshot: %v, %v", snaps, err)
 	}
 	end()
 	a.wg.Wait()

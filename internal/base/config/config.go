@@ -81,7 +81,6 @@ type Config struct {
 	SnapshotEntries uint64 // maximum number of log entries between snapshots; zero means no limit
 	SnapshotBytes   int64  // log size between snapshots, or the size of the data if that is larger
 	CatchUpBytes    int64  // log kept in memory for followers; package consensus adapts it to the size of the data
-	KeepSnapshots   int    // number of snapshot files to keep, with the log since the oldest one
 	MaxAppendBytes  int64  // size of the entries in one message; it has no flag, because only simulations change it
 
 	MaxKeyBytes   int
@@ -141,7 +140,6 @@ func Default() Config {
 		MaxTimeout:     60 * time.Second,
 		SnapshotBytes:  64 << 20,
 		CatchUpBytes:   16 << 20,
-		KeepSnapshots:  2,
 		MaxAppendBytes: 4 << 20,
 		MaxKeyBytes:    4096,
 		MaxValueBytes:  1 << 20,
@@ -270,8 +268,6 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 	fs.Var((*byteSize)(&c.SnapshotBytes), "snapshot-bytes",
 		"log `size` between snapshots, or the size of the data if that is larger; "+
 			"a change counts as at least 512 bytes")
-	fs.Var(decimal[int]{&c.KeepSnapshots}, "keep-snapshots",
-		"`n` snapshot files to keep, with the log since the oldest one; at least 2")
 	fs.Var((*byteSize)(&c.CatchUpBytes), "catch-up-bytes",
 		"log `size` to keep in memory for followers that restart: a small store keeps less, "+
 			"and a large one keeps 1/8 of the size of its data")
@@ -456,8 +452,6 @@ func (c *Config) checkLimits() error {
 		return usageError("--backup-every must be at least 1s, and --backup-keep at least 1")
 	case c.SnapshotBytes < 1:
 		return usageError("--snapshot-bytes must be at least 1")
-	case c.KeepSnapshots < 2:
-		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
 	case c.MaxValueBytes < 1 || c.MaxValueBytes > maxValueLimit:
 		return usageError("--max-value-bytes must be between 1 and 32MiB")
 	case c.CatchUpBytes < 0, c.DiskReserve < 0, c.HistoryBytes < 0:

@@ -63,7 +63,7 @@ const (
 	noDefrag      = "no effect: there is nothing to defragment"
 	noMlock       = "memory is not locked; turn off swap instead"
 	catchUpBySize = "the log for slow followers is limited by size; see PONTOON_CATCH_UP_BYTES"
-	keptFiles     = "two snapshots and their log are kept; see PONTOON_KEEP_SNAPSHOTS"
+	keptFiles     = "one snapshot and the log after it are kept"
 	anyLearners   = "learners have no separate limit, because every new member starts as one"
 	noPings       = "the member sends no gRPC pings; TCP keepalives detect dead clients"
 	peerTimeouts  = "peer connections have fixed timeouts"

@@ -45,14 +45,13 @@ func (r *Rules) SnapshotSent(to uint64, ok bool) {
 // withdrawSnapshot stops sending the newest snapshot to followers.
 func (r *Rules) withdrawSnapshot() { r.memLog.newest = nil }
 
-// SnapshotLost is called when the file of the snapshot at index cannot be read. newest is the index of the newest
-// snapshot that remains. It reports whether followers were being sent the lost one; if so, it requests a new snapshot.
-func (r *Rules) SnapshotLost(index, newest uint64) bool {
+// SnapshotLost is called when the file of the snapshot at index cannot be read. It reports whether followers were
+// being sent the lost one; if so, it requests a new snapshot.
+func (r *Rules) SnapshotLost(index uint64) bool {
 	if r.memLog.newest.GetMetadata().GetIndex() != index {
 		return false // it may just have been deleted
 	}
 	r.withdrawSnapshot()
-	r.status.SnapshotIndex = newest
 	r.wantSnapshot()
 	return true
 }

@@ -212,8 +212,8 @@ func (r *Rules) markApplied(ents []*raftpb.Entry) {
 }
 
 // RecordSnapshot records a snapshot of the state machine with the next write. Its file must be durable. Saved
-// then calls done with the oldest snapshot to keep, or with 0 to keep all. Calls must not overlap.
-func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, done func(oldest uint64)) {
+// then calls done; the commit index on disk includes the snapshot by then. Calls must not overlap.
+func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, done func()) {
 	w := r.writes.next
 	snapshot := h.Raft()
 	w.Record = snapshot.Metadata
@@ -226,14 +226,14 @@ func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, done func(oldest uint64
 			}
 			r.trimLog()
 		}
-		done(w.Oldest)
+		done()
 	}
 }
 
 // startWrite returns the next write, and makes it the current one.
 func (r *Rules) startWrite() *storage.Write {
 	w := r.writes.next
-	if w.Install != nil || w.Record.GetIndex() <= r.status.SnapshotIndex {
+	if w.Install != nil || w.Record.GetIndex() < r.status.SnapshotIndex {
 		w.Record = nil // a snapshot from a leader is newer
 	}
 	r.writes.startedAt = r.ticks

@@ -300,7 +300,7 @@ func TestOutdatedSnapshotIsNotRecorded(t *testing.T) {
 	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
 	n.take(t, m)
 	done := false
-	n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, func(uint64) { done = true })
+	n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, func() { done = true })
 	n.settle(t)
 	if got := n.status.SnapshotIndex; got != 7 || !done {
 		t.Errorf("the newest snapshot is %d; the state machine was notified: %v", got, done)

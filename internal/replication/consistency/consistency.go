@@ -43,26 +43,27 @@ type Checkpoint struct {
 	Comparable      bool // false for the first checkpoint after a start
 }
 
-// Checker determines the Status of this replica. Only the goroutine that applies the log may use it.
+// Checker determines the Status of this replica. Only the goroutine that applies the log may use it. The zero value is
+// for a state that was just loaded from a snapshot.
 type Checker struct {
 	status   Status
 	newest   Checkpoint
 	compared Checkpoint        // the previous one, which is being compared; its Index is 0 if there is none
 	reports  map[uint64]uint64 // checksums at compared, by member
-	good     uint64            // see Good
-	changed  bool              // the state may have changed since the newest checkpoint
-	pending  bool              // at the newest checkpoint, the state had changes that were not compared yet
+	good     uint64            // index of the latest checkpoint whose comparison has ended in favor of this replica
+	needed   uint64            // see Needed
 	minority map[uint64]bool   // members known to differ from the majority
 }
 
-// New returns a Checker for a state that was loaded from the snapshot at index.
-func New(index uint64) Checker { return Checker{good: index} }
+// Needed returns the lowest log index at which a checkpoint covers all changes so far.
+func (c *Checker) Needed() uint64 { return c.needed }
 
-// Good returns the highest log index up to which this replica's snapshots are known to be correct.
-func (c *Checker) Good() uint64 { return c.good }
+// Confirmed reports whether a checkpoint at index or later was compared, and no objection to this replica's checksum
+// remained at the checkpoint after that.
+func (c *Checker) Confirmed(index uint64) bool { return index <= c.good }
 
 // Changed records that an entry has changed the state.
-func (c *Checker) Changed() { c.changed = true }
+func (c *Checker) Changed() { c.needed = c.newest.Index + 1 }
 
 // Diverge records that this replica has found damage in its own state.
 func (c *Checker) Diverge() { c.status = Diverged }
@@ -88,10 +89,6 @@ func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.T
 	c.compared = Checkpoint{}
 	c.reports = nil
 
-	stillPending := c.pending && !before.Comparable
-	c.pending = c.changed || stillPending
-	c.changed = false
-
 	if before.Comparable && leader.Index == before.Index {
 		c.compared = before
 		c.reports = map[uint64]uint64{}
@@ -101,7 +98,7 @@ func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.T
 
 // AddReport applies a checksum report that was proposed separately, not in a checkpoint.
 func (c *Checker) AddReport(report kv.Checksum, t *membership.Table) Comparison {
-	c.pending = true // the leader continues to propose checkpoints until there is a result
+	c.needed = max(c.needed, c.newest.Index) // the leader continues to propose checkpoints until there is a result
 	return c.compare(report, t)
 }
 
@@ -187,7 +184,7 @@ func (c *Checker) Summary(self uint64) Summary {
 		Status:   c.status,
 		Newest:   c.newest,
 		Compared: c.compared,
-		Wanted:   c.changed || c.pending || c.status == Suspect,
+		Wanted:   !c.Confirmed(c.needed) || c.status == Suspect,
 		Reported: reported && sum == c.compared.Checksum,
 	}
 }

@@ -27,8 +27,7 @@ type replicas struct {
 func newReplicas(t *testing.T, ids ...uint64) *replicas {
 	r := &replicas{t: t, table: table(ids...), checkers: map[uint64]*Checker{}, index: 1}
 	for _, id := range ids {
-		c := New(1)
-		r.checkers[id] = &c
+		r.checkers[id] = &Checker{}
 	}
 	return r
 }
@@ -73,7 +72,7 @@ func TestMajorityWins(t *testing.T) {
 	r.want(Suspect, Suspect, Suspect)
 	r.report(3)
 	r.want(Consistent, Diverged, Consistent)
-	if got := r.checkers[2].Good(); got != good {
+	if got := r.checkers[2].good; got != good {
 		t.Errorf("the snapshots of replica 2 are trusted up to index %d, want %d", got, good)
 	}
 }
@@ -109,7 +108,7 @@ func TestOnlyVotersDecide(t *testing.T) {
 }
 
 func TestDissentersAreReportedOnce(t *testing.T) {
-	c := New(0)
+	var c Checker
 	members := table(1, 2, 3)
 	for index := uint64(1); index < 4; index++ {
 		c.Checkpoint(kv.Checksum{Member: 1, Index: index - 1, Sum: 9}, Checkpoint{index, 9, true}, members)

@@ -3,13 +3,11 @@ package fsm
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
@@ -55,7 +53,6 @@ func (f *FSM) applyComparison(v consistency.Comparison) {
 	case consistency.Diverged:
 		f.markDiverged(fmt.Sprintf("at entry %d, a majority of the voters has checksum %016x, this member %016x",
 			v.About.Index, v.Majority, v.About.Checksum))
-		f.quarantineSnapshots()
 	case consistency.Suspect:
 		f.publishConsistency()
 		f.Log.Warn("members disagree about the data: "+
@@ -107,34 +104,13 @@ func (f *FSM) MarkBroken(s Snapshot) {
 	}
 }
 
-var quarantineTask = logging.Task{
-	Name:    "snapshot quarantine",
-	Message: "could not quarantine snapshots with wrong data",
-	Hint:    "stop the member, delete these files, and start it again",
-}
-
-// quarantineSnapshots keeps the next start from loading snapshots that contradict the majority. Those of a member with
-// damaged memory are good: each was verified when it was written.
-func (f *FSM) quarantineSnapshots() {
-	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.Shared.Applied.At())
-	if err != nil {
-		quarantineTask.Report(f.Log, fmt.Errorf("%s: %w", strings.Join(files, ", "), err))
-		return
-	}
-	quarantineTask.Report(f.Log, nil)
-	if len(files) > 0 {
-		f.Log.Warn("quarantined snapshots with wrong data; they can be deleted",
-			zap.Strings("files", files), zap.Uint64("good_until", f.checker.Good()))
-	}
-}
-
 // resetConsistency starts to compare the data of an installed snapshot.
 func (f *FSM) resetConsistency(index uint64) {
 	if f.Shared.Consistency() != consistency.Consistent {
 		f.Shared.Watches.Discard() // changes of the old data may be wrong
 		f.Log.Warn("installed another member's data: serving clients again", zap.Uint64("index", index))
 	}
-	f.checker = consistency.New(index)
+	f.checker = consistency.Checker{}
 	f.endDisagreement(errs.CommitTimeout)
 }
 

@@ -1,7 +1,7 @@
 // Package fsm is the replicated state machine of a member. It applies committed log entries to the data (package kv),
 // returns results to the proposers, compares the data with that of other members, and writes snapshots.
 //
-// All methods of FSM belong to one goroutine, except WriteSnapshot and Scrub. Other goroutines use Shared.
+// All methods of FSM belong to one goroutine, except WriteSnapshot, Purge and Scrub. Other goroutines use Shared.
 package fsm
 
 import (
@@ -45,9 +45,8 @@ type Options struct {
 	Metrics   *metrics.Events
 	Now       func() time.Time
 
-	// RecordSnapshot asks the raft loop to record a snapshot in the log, and returns the oldest snapshot to keep, or 0
-	// to keep all. ok is false if the loop has ended.
-	RecordSnapshot func(Snapshot) (oldest uint64, ok bool)
+	// RecordSnapshot asks the raft loop to record a snapshot in the log. It returns false if the loop has ended.
+	RecordSnapshot func(Snapshot) bool
 
 	// WakeRaftLoop makes the raft loop read the status now, instead of at its next tick. It does not wait.
 	WakeRaftLoop func()
@@ -58,6 +57,8 @@ type FSM struct {
 	Options
 	// StartWriter runs WriteSnapshot in a goroutine of its own.
 	StartWriter func(storage.SnapshotHeader, *kv.State)
+	// StartPurge runs Purge. Unless it is replaced, it does so in the calling goroutine.
+	StartPurge func(index uint64)
 	// Written receives the result of each snapshot, for SnapshotEnded; capacity 1.
 	Written chan Snapshot
 	// Broken receives a snapshot that failed because the data in memory is damaged, for MarkBroken; capacity 1.
@@ -78,7 +79,9 @@ type FSM struct {
 	notBefore   time.Time // earliest time of the next snapshot
 
 	checker     consistency.Checker
-	heldReplies []func(error) // replies to writes that wait for a comparison of the data
+	needed      uint64                // Checker.Needed at the start of the latest snapshot
+	unconfirmed []unconfirmedSnapshot // oldest first
+	heldReplies []func(error)         // replies to writes that wait for a comparison of the data
 }
 
 // New returns the state machine with the data that was loaded from disk.
@@ -91,8 +94,8 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 		term:        disk.Snap.Term,
 		loaded:      disk.Snap.Index,
 		snapshotted: disk.State.SnapshotBytes(),
-		checker:     consistency.New(disk.Snap.Index),
 	}
+	f.StartPurge = f.Purge
 	f.Data.MaxClockAhead = leaseclock.MaxAhead(o.Config.TickInterval)
 	f.publish()
 	f.since.data = f.Quota.DataAndHistory()
@@ -118,6 +121,7 @@ func (f *FSM) Process(c *Commit) error {
 		return err
 	}
 	f.Data.ReleaseCompacted()
+	f.purgeConfirmed()
 	if f.snapshotDue() {
 		f.Snapshot()
 	}
@@ -193,7 +197,7 @@ func (f *FSM) applyBatch(e *raftpb.Entry) {
 		f.since.changes += f.batch.Commands[i].Changes(&f.results[i])
 	}
 
-	// Comparing the data takes two more entries, which is too costly for a clock advance that deletes no keys.
+	// Comparing the data takes three more entries, which is too costly for a clock advance that deletes no keys.
 	onlyClockChanged := len(f.results) == 1 && f.batch.Commands[0].Op == kv.OpAdvanceClock && f.results[0].Deleted == 0
 	if !onlyClockChanged {
 		f.checker.Changed()

@@ -312,23 +312,12 @@ func TestWrongChangesAreNotKept(t *testing.T) {
 	}
 }
 
-// quarantine is a disk that records which snapshots are quarantined.
-type quarantine struct {
-	Disk
-	good, applied uint64
-}
-
-func (q *quarantine) QuarantineSnapshots(good, applied uint64) ([]string, error) {
-	q.good, q.applied = good, applied
-	return nil, nil
-}
-
-// When the data has diverged, only snapshots from before the wrong entry count as good, although later checkpoints were
-// applied while the members disagreed.
-func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
+// A snapshot replaces the previous one only when its data is confirmed. Checkpoints that are applied while the members
+// disagree confirm nothing.
+func TestOnlyConfirmedSnapshotsReplaceFiles(t *testing.T) {
 	f, _ := newTestFSM()
-	disk := &quarantine{}
-	f.Disk = disk
+	var purged uint64
+	f.StartPurge = func(index uint64) { purged = index }
 	index := uint64(0)
 	process := func(data []byte) {
 		t.Helper()
@@ -345,11 +334,21 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 		}
 		process(kv.AppendChecksum(nil, c))
 	}
-	for range 4 {
+	putAndSnapshot := func(key string) {
+		process(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: key})))
+		f.Snapshot()
+		f.SnapshotEnded(Snapshot{Header: storage.SnapshotHeader{Index: index}})
+	}
+	checkpoint(0)
+	putAndSnapshot("right")
+	right := index
+	for n := range 3 {
+		if wanted := f.Shared.Status.Load().Consistency.Wanted; purged != 0 || !wanted {
+			t.Fatalf("after %d checkpoints: purged up to %d; another checkpoint is wanted: %v", n, purged, wanted)
+		}
 		checkpoint(0)
 	}
-	process(kv.AppendBatch(nil, 2, 1, 1, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "wrong"})))
-	wrong := index
+	putAndSnapshot("wrong")
 	checkpoint(0)
 	checkpoint(1)
 	checkpoint(1)
@@ -361,8 +360,8 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	if s := f.Shared.Consistency(); s != consistency.Diverged {
 		t.Fatalf("with two members that disagree: %v", s)
 	}
-	if disk.good == 0 || disk.good >= wrong || disk.applied == 0 {
-		t.Errorf("snapshots up to entry %d count as good; the data is wrong since entry %d", disk.good, wrong)
+	if purged != right {
+		t.Errorf("purged up to entry %d, want %d", purged, right)
 	}
 }
 
@@ -506,7 +505,7 @@ func TestDivergenceDuringSnapshot(t *testing.T) {
 	f, _ := newTestFSM()
 	recorded := false
 	f.Disk = writingDisk{}
-	f.RecordSnapshot = func(Snapshot) (uint64, bool) { recorded = true; return 0, true }
+	f.RecordSnapshot = func(Snapshot) bool { recorded = true; return true }
 	f.markDiverged("test")
 	f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
 	if recorded {

@@ -15,8 +15,11 @@ import (
 )
 
 // A snapshot is written in three steps: Snapshot clones the data, which is a copy-on-write tree; WriteSnapshot writes
-// the clone to a file while writes continue; RecordSnapshot makes the raft loop record it in the log. Then older files
-// are deleted.
+// the clone to a file while writes continue; RecordSnapshot makes the raft loop record it in the log. From then on, it
+// can be sent to followers, which the cluster may need before it can commit anything.
+//
+// The previous snapshot and its log are deleted once the comparison with the other members has confirmed the data in
+// the new one. Until then, a restart uses the previous one, so it repairs a member that has written wrong data.
 
 // snapshotRetry is the time after which a snapshot that did not fit on the disk is retried. Until then the log grows,
 // within the space that is already allocated.
@@ -27,10 +30,8 @@ type Disk interface {
 	// WriteSnapshot writes a file and returns its size in bytes.
 	WriteSnapshot(h storage.SnapshotHeader, state *kv.State) (int64, error)
 	ReadSnapshot(index uint64) (storage.SnapshotHeader, *kv.State, error)
-	// Purge deletes snapshots before oldest, and the log that only they need.
-	Purge(oldest uint64) error
-	// QuarantineSnapshots renames the snapshots after good, up to applied, and returns their names.
-	QuarantineSnapshots(good, applied uint64) ([]string, error)
+	// Purge deletes snapshots before index, and the log that only they need.
+	Purge(index uint64) error
 }
 
 // Snapshot is the result of writing a snapshot.
@@ -84,6 +85,7 @@ func (f *FSM) Snapshot() {
 		return
 	}
 	f.writing = true
+	f.needed = f.checker.Needed()
 	f.postponed = false
 	f.since = sinceSnapshot{data: state.Memory() + state.History().Bytes()}
 	f.StartWriter(h, state)
@@ -95,7 +97,7 @@ var snapshotTask = logging.Task{
 	Hint:    "free some space",
 }
 
-// WriteSnapshot writes a snapshot, records it in the log, and deletes what it replaces.
+// WriteSnapshot writes a snapshot, and records it in the log.
 func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 	start := time.Now()
 	size, err := f.Disk.WriteSnapshot(h, state)
@@ -115,12 +117,10 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 		f.Written <- Snapshot{} // a file that is not recorded in the log is never loaded
 		return
 	}
-	oldest, ok := f.RecordSnapshot(s)
-	if !ok {
+	if !f.RecordSnapshot(s) {
 		return
 	}
 	snapshotTask.Report(f.Log, nil)
-	f.purge(oldest)
 	took := time.Since(start)
 	f.Metrics.SnapshotWrite.Observe(took.Seconds())
 	f.Log.Info("snapshot written",
@@ -134,15 +134,28 @@ var purgeTask = logging.Task{
 	Hint:    "check that the data directory is writable",
 }
 
-// purge deletes what only snapshots before oldest needed, or nothing if oldest is 0. A failure costs only space.
-func (f *FSM) purge(oldest uint64) {
-	if oldest == 0 {
-		return
-	}
-	purgeTask.Report(f.Log, f.Disk.Purge(oldest))
+// Purge deletes the snapshots and the log before the snapshot at index. A failure costs only space.
+func (f *FSM) Purge(index uint64) { purgeTask.Report(f.Log, f.Disk.Purge(index)) }
+
+// unconfirmedSnapshot is a snapshot that is recorded in the log, but has not replaced the previous one yet.
+type unconfirmedSnapshot struct {
+	index  uint64
+	needed uint64 // Checker.Needed at index
 }
 
-// SnapshotEnded allows the next snapshot.
+// purgeConfirmed deletes the files that confirmed snapshots replace. A single member has nothing to compare with.
+func (f *FSM) purgeConfirmed() {
+	for len(f.unconfirmed) > 0 && f.Shared.Consistency() == consistency.Consistent {
+		next := f.unconfirmed[0]
+		if len(f.members.Members) > 1 && !f.checker.Confirmed(next.needed) {
+			return
+		}
+		f.unconfirmed = f.unconfirmed[1:]
+		f.StartPurge(next.index)
+	}
+}
+
+// SnapshotEnded allows the next snapshot. s has a header only if RecordSnapshot has succeeded.
 func (f *FSM) SnapshotEnded(s Snapshot) {
 	f.writing = false
 	f.postponed = s.Postponed
@@ -151,6 +164,14 @@ func (f *FSM) SnapshotEnded(s Snapshot) {
 		return
 	}
 	f.snapshotted = s.Bytes
+
+	switch index := s.Header.Index; {
+	case index > f.loaded:
+		f.unconfirmed = append(f.unconfirmed, unconfirmedSnapshot{index: index, needed: f.needed})
+		f.purgeConfirmed()
+	case index > 0: // a snapshot from a leader has made this one obsolete
+		f.StartPurge(f.loaded)
+	}
 }
 
 // restore replaces the data with that of an installed snapshot. The old data is freed first, because a member may use
@@ -182,6 +203,7 @@ func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	f.snapshotted = state.SnapshotBytes()
 	f.Proposals.SnapshotLoaded()
 	f.resetConsistency(h.Index)
-	f.purge(h.Index) // the log starts here, so older snapshots are useless
+	f.unconfirmed = nil
+	f.Purge(h.Index) // the log starts here, so older snapshots are useless
 	return nil
 }

@@ -60,8 +60,7 @@ func ForceNewCluster(
 		id = owner.MemberID
 	}
 
-	const keepSnapshots = 2
-	disk, err := storage.Open(dir, id, keepSnapshots, log)
+	disk, err := storage.Open(dir, id, log)
 	if err != nil {
 		return nil, err
 	}

@@ -130,7 +130,7 @@ func (c *fakeCluster) apply(op membership.Op, m membership.Member) {
 
 func (c *fakeCluster) open() *storage.Store {
 	c.t.Helper()
-	d, err := storage.Open(c.cfg.DataDir, Identify(c.cfg).ID, 2, zap.NewNop())
+	d, err := storage.Open(c.cfg.DataDir, Identify(c.cfg).ID, zap.NewNop())
 	must(c.t, err)
 	d.FlagID = c.cfg.ID
 	return d

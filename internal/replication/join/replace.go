@@ -128,8 +128,8 @@ const recoverHint = "its files are kept: stop all members and see pontoon recove
 
 // refuse returns the error with which a retired member stops.
 func (j *Joiner) refuse(why string) error {
-	return fmt.Errorf("%w: member %d has lost data (%s) and cannot rejoin: %s",
-		storage.ErrRefused, j.Retired.MemberID, j.Retired.Reason, why)
+	return storage.AsDamage(fmt.Errorf("%w: member %d has lost data (%s) and cannot rejoin: %s",
+		storage.ErrRefused, j.Retired.MemberID, j.Retired.Reason, why))
 }
 
 // CheckRejoin returns an error unless a retired member may take the place that it had in table. It does no I/O.

@@ -97,7 +97,7 @@ func (s *site) start(id uint64, list []membership.ClusterEntry) {
 	cfg := &config.Config{
 		ID: id, Cluster: list, ClusterToken: "x", DataDir: s.dirs[id-1], InitialData: s.data[id-1], Level: membership.Level,
 	}
-	disk, err := storage.Open(cfg.DataDir, id, 2, zap.NewNop())
+	disk, err := storage.Open(cfg.DataDir, id, zap.NewNop())
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -70,7 +70,7 @@ func (l *crashLife) promise(change func(p *promise)) {
 func (l *crashLife) open(create bool) *Loaded {
 	l.t.Helper()
 	var err error
-	l.d, err = Open(l.dir, l.p.Member, 2, quietLog)
+	l.d, err = Open(l.dir, l.p.Member, quietLog)
 	l.must(err)
 	if create {
 		l.must(l.d.Bootstrap(1, threeMembers(), kv.NewClusterState()))
@@ -105,9 +105,7 @@ func (l *crashLife) snapshot(term uint64) {
 	h := SnapshotHeader{Index: l.state.Applied(), Term: term, Members: threeMembers()}
 	l.promise(func(p *promise) { p.Hash[h.Index] = l.state.Hash() })
 	l.must(second(l.d.WriteSnapshot(h, l.state)), l.d.SaveSnapshot(h.Raft().Metadata))
-	if oldest := l.d.OldestSnapshot(); oldest > 0 {
-		l.must(l.d.Release(oldest), l.d.Purge(oldest))
-	}
+	l.must(l.d.Release(h.Index), l.d.Purge(h.Index))
 }
 
 // receive receives a snapshot for the second time: the process was killed after the file had been
@@ -256,7 +254,7 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 	}()
 	mark, markErr := os.ReadFile(filepath.Join(dir, "synced"))
 	id := cmp.Or(ReadOwner(dir).MemberID, 1)
-	d, err := Open(dir, id, 2, quietLog)
+	d, err := Open(dir, id, quietLog)
 	if p.Removed != "" && errors.Is(err, ErrRefused) && strings.Contains(err.Error(), "was removed") {
 		return ""
 	}

@@ -22,6 +22,9 @@ type damageError struct{ error }
 
 func (e *damageError) Unwrap() []error { return []error{ErrDamaged, e.error} }
 
+// AsDamage returns an error with the text of err that wraps both err and ErrDamaged.
+func AsDamage(err error) error { return &damageError{err} }
+
 // damaged returns the error for damage that Load has found. If the cause is an error of the
 // environment, the files may be intact, so the result is ErrRefused instead of ErrDamaged.
 func damaged(format string, args ...any) error {
@@ -30,7 +33,7 @@ func damaged(format string, args ...any) error {
 			return unreadable(err)
 		}
 	}
-	return &damageError{fmt.Errorf(format, args...)}
+	return AsDamage(fmt.Errorf(format, args...))
 }
 
 // unreadableHint says what to do about an error of the environment.

@@ -28,7 +28,7 @@ func TestOtherFormatIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		before := describeFiles(t, dir)
-		if _, err := Open(dir, 1, 2, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.want) {
+		if _, err := Open(dir, 1, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.want) {
 			t.Errorf("%s: %v, want a refusal with %q", name, err, x.want)
 		}
 		if after := describeFiles(t, dir); !maps.Equal(after, before) {

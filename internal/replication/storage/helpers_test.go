@@ -69,7 +69,7 @@ func testBatch(key, value string) []byte {
 
 func openTestDir(t *testing.T, dir string) *Store {
 	t.Helper()
-	d, err := Open(dir, 1, 2, quietLog)
+	d, err := Open(dir, 1, quietLog)
 	must(t, err)
 	t.Cleanup(func() { d.Close() })
 	return d
@@ -103,11 +103,9 @@ func (s *Store) mustSnapshot(t *testing.T, h SnapshotHeader, state *kv.State) {
 
 // mustPurge deletes old snapshots and the released part of the log, as a member does after each
 // snapshot.
-func (s *Store) mustPurge(t *testing.T) {
+func (s *Store) mustPurge(t *testing.T, index uint64) {
 	t.Helper()
-	if oldest := s.OldestSnapshot(); oldest > 0 {
-		must(t, errors.Join(s.Release(oldest), s.Purge(oldest)))
-	}
+	must(t, errors.Join(s.Release(index), s.Purge(index)))
 }
 
 func (s *Store) mustClose(t *testing.T) {

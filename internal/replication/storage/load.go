@@ -70,25 +70,10 @@ func (l *Loaded) LastTerm() uint64 {
 	return l.Snap.Term
 }
 
-// Load reads the newest intact snapshot that is recorded in the log, and the entries after it. It
-// removes an incomplete last write, and opens the log for appending. If data is missing or
-// corrupted, the error wraps ErrDamaged. If the member has retired, the error wraps ErrRetired.
-// If any read has failed, the error wraps neither.
+// Load reads the member's snapshot and the entries after it. It removes an incomplete last write, all other snapshots
+// and the log before the snapshot, and opens the log for appending. If data is missing or corrupted, the error wraps
+// ErrDamaged. If the member has retired, the error wraps ErrRetired. If any read has failed, the error wraps neither.
 func (s *Store) Load() (*Loaded, error) {
-	var unusable []error
-	loaded, err := s.load(&unusable)
-
-	// If a snapshot could not be read, damage is no reason to retire: that snapshot might make the damaged files
-	// unnecessary.
-	cause := errors.Join(unusable...)
-	if errors.Is(err, ErrDamaged) && isEnvironmentError(cause) {
-		return nil, unreadable(cause)
-	}
-	return loaded, err
-}
-
-// load does the work of Load. It adds the error of each snapshot that it skips to unusable.
-func (s *Store) load(unusable *[]error) (*Loaded, error) {
 	if err := s.loadSmallFiles(); err != nil {
 		return nil, err
 	}
@@ -96,16 +81,11 @@ func (s *Store) load(unusable *[]error) (*Loaded, error) {
 		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, unreadableHint)
 	}
 
-	loaded, content, err := s.readNewest(unusable)
+	loaded, content, err := s.readOldest()
 	if err != nil {
 		return nil, err
 	}
-	if err := loaded.Check(s.LogDir()); err != nil {
-		return nil, err
-	}
-	if content.newestSnapshot() > loaded.Snap.Index {
-		s.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", loaded.Snap.Index))
-	}
+	s.removeLeftovers(loaded.Snap.Index) // first, because opening the log needs space
 
 	if err := content.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, unreadableHint)
@@ -144,51 +124,71 @@ func (s *Store) loadSmallFiles() error {
 	return nil
 }
 
-// readNewest reads the newest intact snapshot that is recorded in the log, and the log after it. It changes no file.
-// Segments that only older snapshots need are read only if the newer ones turn out to be unusable.
-func (s *Store) readNewest(unusable *[]error) (*Loaded, *logContent, error) {
+// removeLeftovers deletes the files that a start from the snapshot at index does not need. A failure costs only space.
+func (s *Store) removeLeftovers(index uint64) {
+	err := s.removeSnapshots(func(file uint64) bool { return file != index })
+	if err := errors.Join(err, s.purgeLog(index)); err != nil {
+		s.log.Warn("could not delete unused snapshots and log", zap.Error(err))
+	}
+}
+
+// readOldest reads the oldest usable snapshot, and the log after it. It changes no file.
+//
+// There is more than one file only if the member stopped while it was replacing its snapshot. Until Purge has deleted
+// the older file, the newer one may contain wrong data that was not yet compared with that of the other members.
+func (s *Store) readOldest() (*Loaded, *logContent, error) {
 	files, err := s.Snapshots()
 	if err != nil {
 		return nil, nil, damaged("%s is damaged: %w", s.SnapshotDir(), err)
 	}
 
-	for n, index := range slices.Backward(files) {
-		loaded, content, err := s.readLogAfter(index)
-		at := content.record(index)
-		committed := at >= 0 && index > 0 && index <= content.hard.GetCommit()
-		if !committed && !isEnvironmentError(err) {
-			continue // err proves nothing: without entries, the writes in the newest segment cannot be counted
+	var damage error
+	for _, index := range files {
+		loaded, content, err := s.readFrom(index)
+		if errors.Is(err, ErrDamaged) {
+			damage = err
+		} else if !errors.Is(err, errUnrecorded) {
+			return loaded, content, err
 		}
-		if err != nil {
-			return nil, nil, err
-		}
-
-		loaded.Snap, loaded.State, err = s.readRecordedSnapshot(content.snapshots[at])
-		if errors.Is(err, kv.ErrUnknownVersion) {
-			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
-		}
-		if err != nil {
-			*unusable = append(*unusable, err)
-			s.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
-			continue
-		}
-
-		// Older files are kept as fallbacks. Those before content.from may be recorded in segments that were skipped.
-		unrecorded := func(file uint64) bool { return file >= content.from && content.record(file) < 0 }
-		s.recorded = slices.DeleteFunc(files[:n+1], unrecorded)
-		return loaded, content, nil
+	}
+	if damage != nil {
+		return nil, nil, damage
 	}
 
 	// Only a member that has never had a snapshot can start without one.
 	loaded, content, err := s.readLogAfter(0)
-	if err == nil && content.newestSnapshot() > 0 {
-		cause := errors.Join(*unusable...)
-		if cause == nil {
-			cause = fs.ErrNotExist
-		}
-		err = damaged("no usable snapshot in %s: %w", s.SnapshotDir(), cause)
+	if err != nil {
+		return nil, nil, err
 	}
-	return loaded, content, err
+	if content.newestSnapshot() > 0 {
+		return nil, nil, damaged("no usable snapshot in %s: %w", s.SnapshotDir(), fs.ErrNotExist)
+	}
+	return loaded, content, loaded.Check(s.LogDir())
+}
+
+var errUnrecorded = errors.New("the log has not recorded and committed the snapshot")
+
+// readFrom reads the snapshot at index, and the log after it. The error is errUnrecorded, or one of those of Load.
+func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
+	loaded, content, err := s.readLogAfter(index)
+	at := content.record(index)
+	committed := at >= 0 && index > 0 && index <= content.hard.GetCommit()
+	if !committed && !isEnvironmentError(err) {
+		// err proves nothing: without entries, the writes in the newest segment cannot be counted.
+		return nil, nil, errUnrecorded
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+
+	loaded.Snap, loaded.State, err = s.readRecordedSnapshot(content.snapshots[at])
+	if errors.Is(err, kv.ErrUnknownVersion) {
+		return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
+	}
+	if err != nil {
+		return nil, nil, damaged("no usable snapshot in %s: %w", s.SnapshotDir(), err)
+	}
+	return loaded, content, loaded.Check(s.LogDir())
 }
 
 // readRecordedSnapshot reads the snapshot that a record of the log refers to.

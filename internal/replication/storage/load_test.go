@@ -52,6 +52,7 @@ func TestReplacedEntriesStayGone(t *testing.T) {
 	}
 	h := SnapshotHeader{Index: 6, Term: 3, Members: table}
 	d.mustSnapshot(t, h, r.State)
+	d.mustPurge(t, 6)
 	dir := d.Dir
 	d.mustClose(t)
 	d = openTestDir(t, dir)
@@ -200,7 +201,7 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 	mine, other := filepath.Join(base, "node[1]"), filepath.Join(base, "node1")
 	w := writeLog(t, 10, 5)
 	must(t, os.Rename(w.dir, mine))
-	files := []string{"wal.old/x", "wal.new/x", "snap/spare.tmp", "starts.tmp"}
+	files := []string{"wal.old/x", "wal.new/x", "snap/x.tmp", "starts.tmp"}
 	for _, f := range files {
 		f = filepath.Join(other, f)
 		must(t, errors.Join(os.MkdirAll(filepath.Dir(f), 0o700), os.WriteFile(f, nil, 0o600)))
@@ -299,9 +300,8 @@ func TestSalvageTable(t *testing.T) {
 	}
 }
 
-// A member can start from either of the two snapshots that it keeps: the record of the older one
-// stays in the log, even if it is the last record of its segment.
-func TestEitherSnapshotIsEnough(t *testing.T) {
+// The record of the snapshot stays in the log, even if it is the last record of its segment.
+func TestPurgeKeepsSnapshotRecord(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
 	w := written{dir: t.TempDir(), hash: make([]uint64, 21)}
 	d, r := newTestDir(t, w.dir)
@@ -315,36 +315,32 @@ func TestEitherSnapshotIsEnough(t *testing.T) {
 		d.mustSave(t, hardState(1, 1, i), e)
 		disktest.Apply(t, r.State, e)
 		w.hash[i] = r.State.Hash()
-		if i%10 > 0 {
+		if i != 10 {
 			continue
 		}
 		h := SnapshotHeader{Index: i, Term: 1, Members: singleMember()}
 		d.mustSnapshot(t, h, r.State)
-		d.mustPurge(t)
+		d.mustPurge(t, i)
 	}
-	disktest.Rewrite(t, d.SnapshotPath(20), func(b []byte) []byte { return b[:10] })
 	d.mustClose(t)
 	if last, err := w.reload(t, w.dir); err != nil || last != 20 {
 		t.Errorf("with the snapshot at 10: %d, %v", last, err)
 	}
 }
 
-// A start does not read the segments that only older snapshots need. They stay for as long as those snapshots do.
+// A start does not read the segments that an interrupted Purge has left, and deletes them.
 func TestOldSegmentsAreSkipped(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
-	w := writeLog(t, 100, 40, 80)
-	disktest.Rewrite(t, disktest.Segments(t, w.dir)[0], func(b []byte) []byte { return b[:100] })
+	w := writeLog(t, 100, 80)
+	old := disktest.Segments(t, w.dir)[0]
+	disktest.Rewrite(t, old, func(b []byte) []byte { return b[:100] })
 	d := openTestDir(t, w.dir)
+	must(t, os.Remove(d.SnapshotPath(1)))
 	if r, err := d.Salvage(); err != nil || r.Last() != 100 {
 		t.Fatalf("salvaged: %+v, %v", r, err)
 	}
-	d.mustLoad(t)
-	if d.mustPurge(t); present(d.SnapshotPath(1)) {
-		t.Error("the first of three snapshots was not deleted")
-	}
-	must(t, errors.Join(d.Close(), os.Remove(d.SnapshotPath(80))))
-	if last, err := w.reload(t, w.dir); err != nil || last != 100 {
-		t.Errorf("with the snapshot at 40: %d, %v", last, err)
+	if last := d.mustLoad(t).Last(); last != 100 || present(old) {
+		t.Errorf("the log ends at entry %d; the old segment remains: %v", last, present(old))
 	}
 }
 
@@ -365,30 +361,8 @@ func TestSentSnapshotIsReportedSent(t *testing.T) {
 	resp.Body.Close()
 	m.ReadCloser.Close() // as net/http does
 	m.CloseWithError(nil)
-	if sent := <-m.CloseNotify(); !sent || d.mu.sent != 0 {
-		t.Errorf("reported as sent: %v; files still open: %d", sent, d.mu.sent)
-	}
-}
-
-// While a member detects that its data is wrong, it may receive a snapshot that repairs it. That
-// snapshot must not be renamed with its own.
-func TestRepairingSnapshotIsKept(t *testing.T) {
-	d, r := newThreeMembers(t)
-	table := r.Snap.Members
-	for i := uint64(2); i <= 10; i++ {
-		disktest.Apply(t, r.State, crashEntry(i, 3))
-		if i == 6 || i == 10 {
-			if _, err := d.WriteSnapshot(SnapshotHeader{Index: i, Term: 3, Members: table}, r.State); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	files, err := d.QuarantineSnapshots(3, 8)
-	if err != nil || len(files) != 1 || files[0] != d.SnapshotPath(6) {
-		t.Errorf("renamed: %v, %v", files, err)
-	}
-	if _, _, err := d.ReadSnapshot(10); err != nil {
-		t.Error(err)
+	if sent := <-m.CloseNotify(); !sent {
+		t.Error("not reported as sent")
 	}
 }
 

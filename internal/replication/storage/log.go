@@ -158,7 +158,6 @@ type logContent struct {
 	hard       *raftpb.HardState
 	snapshots  []*walpb.Snapshot // oldest first
 	unfinished []*raftpb.Entry   // entries of a write whose end has not been read
-	from       uint64            // index in the name of the first segment that was read, or 0 if it is the oldest
 	last       *raftpb.Entry     // last entry, without its data
 	writes     uint64            // number of complete writes
 	segments   int               // number of segments that reading has reached
@@ -172,21 +171,21 @@ type logContent struct {
 // read before.
 func readLog(dir string) (*logContent, error) { return scanLog(dir, 0, func(*raftpb.Entry) {}) }
 
-// firstNeeded returns the position in names of the first segment that a start from the snapshot at index needs, and
-// the index in its name. A segment is named after the entry that followed the last one written before it, so the entry
+// firstNeeded returns the position in names of the first segment that a start from the snapshot at index needs.
+// A segment is named after the entry that followed the last one written before it, so the entry
 // at index and everything after it are in this segment or later ones. The name 1 is ambiguous: the wal also uses it
-// while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
-func firstNeeded(names []string, index uint64) (position int, from uint64) {
+// while a log that starts with a snapshot has no entries. If no segment can be skipped, the result is 0.
+func firstNeeded(names []string, index uint64) int {
 	for i := len(names) - 1; i > 0; i-- {
 		var sequence, first uint64
 		if _, err := fmt.Sscanf(names[i], "%x-%x.wal", &sequence, &first); err != nil {
 			continue
 		}
 		if 1 < first && first <= index {
-			return i, first
+			return i
 		}
 	}
-	return 0, 0
+	return 0
 }
 
 // scanLog is like readLog, but skips the segments that a start from the snapshot at index does not need. It passes the
@@ -197,9 +196,7 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 	if err != nil {
 		return c, err
 	}
-	first, from := firstNeeded(names, index)
-	names = names[first:]
-	c.from = from
+	names = names[firstNeeded(names, index):]
 
 	var readers []fileutil.FileReader
 	for _, name := range names {
@@ -482,10 +479,6 @@ func (s *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 // SaveSnapshot records in the log that the snapshot m, which WriteSnapshot has written, is
 // complete. An error wraps ErrDisk.
 func (s *Store) SaveSnapshot(m *raftpb.SnapshotMetadata) error {
-	s.mu.Lock()
-	s.recorded = append(s.recorded, m.GetIndex())
-	s.mu.Unlock()
-
 	if err := s.wal.SaveSnapshot(m, s.hard); err != nil {
 		return s.writeFailed(err)
 	}
@@ -516,9 +509,6 @@ func (s *Store) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents [
 		s.broken = true
 		return fmt.Errorf("%w: create a new log after snapshot %d: %w", ErrDisk, m.GetIndex(), err)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.recorded = []uint64{m.GetIndex()}
 	return nil
 }
 
@@ -570,16 +560,16 @@ func (s *Store) Release(index uint64) error {
 	return nil
 }
 
-// purgeLog deletes the segments that a start from the snapshot oldest does not need, unless the wal still holds their
+// purgeLog deletes the segments that a start from the snapshot at index does not need, unless the wal still holds their
 // locks. It deletes the oldest first, and syncs after each deletion, so that a power loss cannot leave a gap.
-func (s *Store) purgeLog(oldest uint64) error {
+func (s *Store) purgeLog(index uint64) error {
 	s.segmentsMu.Lock()
 	defer s.segmentsMu.Unlock()
 	names, err := fileutil.ReadDir(s.LogDir(), fileutil.WithExt(".wal"))
 	if err != nil {
 		return err
 	}
-	needed, _ := firstNeeded(names, oldest)
+	needed := firstNeeded(names, index)
 	for _, name := range names[:needed] {
 		path := filepath.Join(s.LogDir(), name)
 		lock, err := fileutil.TryLockFile(path, os.O_WRONLY, 0)

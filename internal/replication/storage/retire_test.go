@@ -45,7 +45,7 @@ func TestRetire(t *testing.T) {
 
 // A process with the wrong --id must not retire or salvage another member.
 func TestRetireChecksOwner(t *testing.T) {
-	d, err := Open(writeLog(t, 3).dir, 2, 2, quietLog)
+	d, err := Open(writeLog(t, 3).dir, 2, quietLog)
 	must(t, err)
 	defer d.mustClose(t)
 	for _, err := range []error{d.Retire(errLost), second(d.Salvage())} {
@@ -99,7 +99,7 @@ func TestForceNewClusterAfterDataLoss(t *testing.T) {
 	} {
 		d := openTestDir(t, writeRetired(t))
 		must(t, errors.Join(x.prepare(d), d.Close()))
-		d, err := Open(d.Dir, ReadOwner(d.Dir).MemberID, 2, quietLog)
+		d, err := Open(d.Dir, ReadOwner(d.Dir).MemberID, quietLog)
 		must(t, err)
 		r, err := d.Salvage()
 		if err != nil || r.Last() != x.last {

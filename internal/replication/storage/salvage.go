@@ -26,7 +26,7 @@ func (s *Store) Salvage() (*Loaded, error) {
 		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check --id", ErrRefused, s.Dir, s.id)
 	}
 	if loaded == nil {
-		return nil, fmt.Errorf("%w: %s has no usable snapshot; use another member, or restore a backup", ErrRefused, s.Dir)
+		return nil, damaged("%w: %s has no usable snapshot; use another member, or restore a backup", ErrRefused, s.Dir)
 	}
 	if incomplete != nil {
 		s.log.Warn("the log is damaged: later entries are lost", zap.Uint64("last", loaded.Last()), zap.Error(incomplete))

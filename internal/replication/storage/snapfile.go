@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,11 +35,6 @@ type SnapshotHeader struct {
 func (s *Store) SnapshotPath(index uint64) string {
 	return filepath.Join(s.SnapshotDir(), fmt.Sprintf("%016x.snap.db", index))
 }
-
-// spareSnapshot returns the name of a purged snapshot file, which the next snapshot overwrites. Its
-// blocks are allocated and its pages are in memory, so writing it is four times cheaper than
-// writing a new file (measured), and the sync does not have to wait for the file system's journal.
-func (s *Store) spareSnapshot() string { return filepath.Join(s.SnapshotDir(), "spare.tmp") }
 
 // readSnapshot opens a snapshot file and decodes the header that read returns.
 func (s *Store) readSnapshot(index uint64, read func(io.Reader) ([]byte, error)) (h SnapshotHeader, err error) {
@@ -92,11 +86,8 @@ type SnapshotFile struct {
 	Size int64
 }
 
-// OpenSnapshot opens the snapshot of the entry at index for sending. Until the result is closed,
-// Purge does not reuse any snapshot file.
+// OpenSnapshot opens the snapshot of the entry at index for sending. It remains readable if Purge deletes it.
 func (s *Store) OpenSnapshot(index uint64) (SnapshotFile, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	f, err := os.Open(s.SnapshotPath(index))
 	if err != nil {
 		return SnapshotFile{}, err
@@ -105,15 +96,7 @@ func (s *Store) OpenSnapshot(index uint64) (SnapshotFile, error) {
 	if err != nil {
 		return SnapshotFile{}, errors.Join(err, f.Close())
 	}
-
-	s.mu.sent++
-	closeOnce := sync.OnceValue(func() error {
-		s.mu.Lock()
-		s.mu.sent--
-		s.mu.Unlock()
-		return f.Close()
-	})
-	return SnapshotFile{ReadCloser: sentFile{File: f, close: closeOnce}, Size: info.Size()}, nil
+	return SnapshotFile{ReadCloser: sentFile{File: f, close: sync.OnceValue(f.Close)}, Size: info.Size()}, nil
 }
 
 // sentFile can be closed twice: net/http closes it, and then rafthttp, which would treat an error
@@ -167,10 +150,7 @@ func (s *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) 
 
 	path := s.SnapshotPath(h.Index)
 	tmp := path + ".tmp"
-	if err := os.Rename(s.spareSnapshot(), tmp); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return 0, err
-	}
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return 0, err
 	}
@@ -185,7 +165,7 @@ func (s *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) 
 	return size, syncDir(s.SnapshotDir())
 }
 
-// fillSnapshot replaces the content of f with a snapshot, and syncs f.
+// fillSnapshot writes a snapshot to f, and syncs f.
 func (s *Store) fillSnapshot(f *os.File, head []byte, state *kv.State, reserve int64) (size int64, err error) {
 	w := s.newSnapshotWriter(f, reserve)
 	buffered := bufio.NewWriterSize(w, 256<<10)
@@ -193,9 +173,6 @@ func (s *Store) fillSnapshot(f *os.File, head []byte, state *kv.State, reserve i
 		return 0, err
 	}
 	if err := buffered.Flush(); err != nil {
-		return 0, err
-	}
-	if err := f.Truncate(w.written); err != nil { // f may be the spare file, which can be longer
 		return 0, err
 	}
 	return w.written, f.Sync()
@@ -268,59 +245,29 @@ func (s *Store) Snapshots() ([]uint64, error) {
 	return indexes, nil
 }
 
-// ForgetSnapshot excludes a damaged snapshot from those that are recorded in the log, so that it
-// does not count as one of those to keep. The result is the newest of the others, or 0 if there is
-// none.
-func (s *Store) ForgetSnapshot(index uint64) (newest uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.recorded = slices.DeleteFunc(s.recorded, func(i uint64) bool { return i == index })
-	if len(s.recorded) > 0 {
-		newest = slices.Max(s.recorded)
-	}
-	return newest
-}
-
-// OldestSnapshot returns the index of the oldest snapshot to keep, or 0 if all are to be kept.
-// Only snapshots that are recorded in the log count, because a member does not start from others.
-func (s *Store) OldestSnapshot() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.recorded) <= s.keep {
-		return 0
-	}
-	s.recorded = slices.Clone(s.recorded[len(s.recorded)-s.keep:])
-	return s.recorded[0]
-}
-
-// Purge deletes the snapshots before oldest, and the released part of the log. It may be called
-// outside the raft loop.
-func (s *Store) Purge(oldest uint64) error {
+// Purge makes the snapshot at index the one that the member starts from: it deletes the earlier snapshots, and the
+// released part of the log before index. The log on disk must have recorded and committed that snapshot. Any goroutine
+// may call Purge.
+func (s *Store) Purge(index uint64) error {
 	done, err := s.beginFileWork()
 	if err != nil {
 		return nil // the store is closed, and another process may own the directory now
 	}
 	defer done()
 
-	// The log is purged even if a snapshot cannot be deleted, because no start needs that snapshot.
-	return errors.Join(s.purgeSnapshots(oldest), s.purgeLog(oldest))
+	// The log is purged even if a snapshot cannot be deleted, because a start skips a snapshot that has lost its log.
+	err = s.removeSnapshots(func(file uint64) bool { return file < index })
+	return errors.Join(err, s.purgeLog(index))
 }
 
-func (s *Store) purgeSnapshots(oldest uint64) error {
+// removeSnapshots deletes the snapshot files whose index is obsolete.
+func (s *Store) removeSnapshots(obsolete func(index uint64) bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	files, err := s.Snapshots()
-	if err != nil {
-		return err
-	}
 	for _, index := range files {
-		if index >= oldest {
-			break
-		}
-		if s.mu.sent > 0 { // a file that is being sent must not be overwritten
+		if obsolete(index) {
 			err = errors.Join(err, os.Remove(s.SnapshotPath(index)))
-		} else {
-			err = errors.Join(err, os.Rename(s.SnapshotPath(index), s.spareSnapshot()))
 		}
 	}
 	return err
@@ -389,36 +336,6 @@ func (s *Store) receiveInto(f *os.File, body io.Reader, fits func(SnapshotHeader
 		return err
 	}
 	return f.Sync()
-}
-
-// DivergedSuffix is appended to the name of a snapshot file with wrong data. The file is never
-// loaded, but kept for analysis.
-const DivergedSuffix = ".diverged"
-
-// QuarantineSnapshots renames the snapshots of the entries after good, up to applied, because they
-// contain wrong data. A later snapshot was received from another member, to repair this one. At the
-// next start, the member uses an earlier snapshot. Files that an earlier call has renamed are
-// deleted. The result lists the affected files by their old names; after an error, some may not
-// have been renamed.
-func (s *Store) QuarantineSnapshots(good, applied uint64) (files []string, err error) {
-	indexes, err := s.Snapshots()
-	if err != nil {
-		return nil, err
-	}
-
-	// Errors do not stop the work, so that as few wrong snapshots as possible remain usable.
-	old, err := fs.Glob(os.DirFS(s.SnapshotDir()), "*"+DivergedSuffix)
-	for _, name := range old {
-		err = errors.Join(err, os.Remove(filepath.Join(s.SnapshotDir(), name))) // keep only the latest set
-	}
-	for _, index := range indexes {
-		if good < index && index <= applied {
-			name := s.SnapshotPath(index)
-			files = append(files, name)
-			err = errors.Join(err, os.Rename(name, name+DivergedSuffix))
-		}
-	}
-	return files, errors.Join(err, syncDir(s.SnapshotDir()))
 }
 
 // Raft returns the snapshot without data, in the form that raft needs.

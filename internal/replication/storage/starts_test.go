@@ -47,7 +47,7 @@ func TestWriteCountSurvivesRestarts(t *testing.T) {
 	}{
 		'v': {1, vote},
 		'e': {1, func() { last++; d.mustSave(t, hardState(term, 1, last), entry(last, term)); state.SetApplied(last) }},
-		's': {1, func() { d.mustSnapshot(t, header(), state); d.mustPurge(t) }},
+		's': {1, func() { d.mustSnapshot(t, header(), state); d.mustPurge(t, header().Index) }},
 		'r': {0, func() { d.mustClose(t); d = openTestDir(t, d.Dir); d.mustLoad(t) }},
 		'i': {2, func() {
 			last += 10

@@ -1,7 +1,7 @@
 // Package storage keeps one member's files: raft's log, which is etcd's wal, and snapshots
 // of the data.
 //
-//	s, err := storage.Open(dir, id, keep, log) // locks the directory
+//	s, err := storage.Open(dir, id, log) // locks the directory
 //	if !s.Exists() { err = s.Bootstrap(id, table, kv.NewClusterState()) }
 //	loaded, err := s.Load()                    // snapshot, entries and hard state after a restart
 //	err = s.Save(hardState, entries)           // returns when they are on disk
@@ -47,7 +47,6 @@ var ErrRefused = errors.New("refusing to start")
 type Store struct {
 	Dir  string
 	id   uint64
-	keep int // number of snapshots to keep
 	log  *zap.Logger
 	lock *fileutil.LockedFile
 
@@ -69,7 +68,6 @@ type Store struct {
 	markFile *os.File            // the file "synced"
 	mark     syncMark            // its content
 	starts   []recovery.Position // the content of the file "starts"
-	recorded []uint64            // indexes of the snapshots that are recorded in the log, oldest first; protected by mu
 
 	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
 
@@ -77,16 +75,15 @@ type Store struct {
 	interrupted atomic.Bool // see Interrupt
 	mu          struct {
 		sync.Mutex
-		sent     int            // number of snapshot files that are open for sending
 		fileWork sync.WaitGroup // see beginFileWork
 	}
 }
 
 // Open locks the data directory and removes incomplete files that a crash has left. If another
-// process holds the lock, Open waits up to 3 seconds for it to shut down. keep is the number of
-// snapshots to keep. Errors that wrap ErrRefused say what the operator can do. A directory in another
+// process holds the lock, Open waits up to 3 seconds for it to shut down.
+// Errors that wrap ErrRefused say what the operator can do. A directory in another
 // format is refused before anything in it is changed.
-func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
+func Open(dir string, id uint64, log *zap.Logger) (*Store, error) {
 	dir = filepath.Clean(dir)
 	if _, err := checkFormat(dir); err != nil {
 		return nil, err
@@ -99,7 +96,7 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 		return nil, err
 	}
 
-	s := &Store{Dir: dir, id: id, keep: keep, log: log, lock: lock}
+	s := &Store{Dir: dir, id: id, log: log, lock: lock}
 	if err := s.prepare(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}

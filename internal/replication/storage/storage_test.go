@@ -95,7 +95,7 @@ func TestLockNamesItsHolder(t *testing.T) {
 	openTestDir(t, dir)
 	var err error
 	synctest.Test(t, func(*testing.T) { // Open waits for the other process to shut down
-		_, err = Open(dir, 2, 2, quietLog)
+		_, err = Open(dir, 2, quietLog)
 	})
 	holder := fmt.Sprintf("%s is in use by process %d (member 1)", dir, os.Getpid())
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), holder) {
@@ -137,7 +137,7 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 	must(t, d.MarkRemoved("member 1 was removed"))
 	d.mustClose(t)
 	for range 2 {
-		_, err := Open(w.dir, 1, 2, quietLog)
+		_, err := Open(w.dir, 1, quietLog)
 		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "was removed") {
 			t.Fatalf("a removed member: %v", err)
 		}
@@ -145,43 +145,31 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 	// A file that cannot be read must not allow the start.
 	path := filepath.Join(w.dir, "removed")
 	must(t, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))
-	_, err := Open(w.dir, 1, 2, quietLog)
+	_, err := Open(w.dir, 1, quietLog)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "may have been removed") {
 		t.Fatalf("a file that cannot be read: %v", err)
 	}
 }
 
-// If the newest snapshot is damaged, the previous one and the log yield the same data.
-func TestDamagedSnapshotFallsBack(t *testing.T) {
-	w := writeLog(t, 60, 20, 40)
+// If the only snapshot is damaged, the error names its file.
+func TestDamagedSnapshot(t *testing.T) {
+	w := writeLog(t, 60, 40)
 	file := func(dir string, i int) string { return filepath.Join(dir, "snap", fmt.Sprintf("%016x.snap.db", i)) }
+	other, err := os.ReadFile(file(w.dir, 1))
+	must(t, err)
+	must(t, os.Remove(file(w.dir, 1)))
 	for name, damage := range map[string]func([]byte) []byte{
 		"truncated": func(b []byte) []byte { return b[:len(b)/2] },
 		"empty":     func(b []byte) []byte { return nil },
 		"flipped":   func(b []byte) []byte { b[len(b)/2] ^= 1; return b },
+		"exchanged": func([]byte) []byte { return other },
 		"longer":    func(b []byte) []byte { return append(b, 0) },
 	} {
 		dir := disktest.Copy(t, w.dir)
 		disktest.Rewrite(t, file(dir, 40), damage)
-		if last, err := w.reload(t, dir); err != nil || last != 60 {
-			t.Errorf("%s: starts with entry %d, %v", name, last, err)
-		}
-		disktest.Rewrite(t, file(dir, 20), damage)
-		if last, err := w.reload(t, dir); err != nil || last != 60 {
-			t.Errorf("%s twice: starts with entry %d, %v", name, last, err) // the snapshot at index 1 is left
-		}
-		disktest.Rewrite(t, file(dir, 1), damage)
 		if _, err := w.reload(t, dir); err == nil || !strings.Contains(err.Error(), file(dir, 40)) {
-			t.Errorf("%s, all of them: %v", name, err)
+			t.Errorf("%s: %v", name, err)
 		}
-	}
-	dir := disktest.Copy(t, w.dir)
-	must(t, os.Remove(file(dir, 40)))
-	if err := os.Rename(file(dir, 20), file(dir, 40)); err != nil { // intact, but of another entry than the one in the log
-		t.Fatal(err)
-	}
-	if last, err := w.reload(t, dir); err != nil || last != 60 {
-		t.Errorf("exchanged: %d, %v", last, err)
 	}
 }
 
@@ -383,54 +371,20 @@ func TestDamagedInstalledSnapshotIsRefused(t *testing.T) {
 	}
 }
 
-// A snapshot that is not recorded in the log, because of a crash or because raft did not use it, is
-// not a fallback, so it must not replace one that is.
-func TestUnrecordedSnapshotDoesNotCount(t *testing.T) {
+// A start uses the oldest snapshot that has its record and its log, and deletes all others.
+func TestStartKeepsOneSnapshot(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
-	w := writeLog(t, 100, 40)
-	d := openTestDir(t, w.dir)
+	d := openTestDir(t, writeLog(t, 100, 60, 80).dir)
+	must(t, d.purgeLog(60)) // as if a power loss had undone the deletion of snapshot 1
+	for _, unrecorded := range []uint64{59, 200} {
+		state := kv.NewState()
+		state.SetApplied(unrecorded)
+		must(t, second(d.WriteSnapshot(SnapshotHeader{Index: unrecorded, Term: 1, Members: singleMember()}, state)))
+	}
 	r := d.mustLoad(t)
-	for i, e := range r.Entries {
-		disktest.Apply(t, r.State, e)
-		if i == 20 { // written, but the process ends before it is recorded
-			h := SnapshotHeader{Index: e.GetIndex(), Term: 1, Members: singleMember()}
-			if _, err := d.WriteSnapshot(h, r.State); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	d.mustClose(t)
-	d = openTestDir(t, w.dir)
-	d.mustLoad(t)
-	h := SnapshotHeader{Index: 100, Term: 1, Members: singleMember()}
-	d.mustSave(t, hardState(1, 1, 100))
-	d.mustSnapshot(t, h, r.State)
-	d.mustPurge(t)
-	disktest.Rewrite(t, d.SnapshotPath(100), func(b []byte) []byte { return b[:10] })
-	d.mustClose(t)
-	if last, err := w.reload(t, w.dir); err != nil || last != 100 {
-		t.Errorf("with %d snapshots, of which the newest is damaged: last entry %d, %v", d.keep, last, err)
-	}
-}
-
-// A snapshot that was found to be damaged does not count as one of those to keep either.
-func TestDamagedSnapshotDoesNotCount(t *testing.T) {
-	disktest.SmallSegments(t, 4096)
-	w := writeLog(t, 100, 40, 60)
-	d := openTestDir(t, w.dir)
-	disktest.Rewrite(t, d.SnapshotPath(60), func(b []byte) []byte { return b[:10] })
-	r, err := d.Load()
-	if err != nil || r.Snap.Index != 40 {
-		t.Fatal(r.Snap.Index, err)
-	}
-	for _, e := range r.Entries {
-		disktest.Apply(t, r.State, e)
-	}
-	h := SnapshotHeader{Index: 100, Term: 1, Members: singleMember()}
-	d.mustSave(t, hardState(1, 1, 100))
-	d.mustSnapshot(t, h, r.State)
-	if oldest := d.OldestSnapshot(); oldest > 40 {
-		t.Errorf("only the snapshots from %d on are kept, although one of these %d is damaged", oldest, d.keep)
+	files, err := d.Snapshots()
+	if err != nil || !slices.Equal(files, []uint64{60}) || r.Snap.Index != 60 || r.Last() != 100 {
+		t.Errorf("loaded snapshot %d and the log up to entry %d; left %v, %v", r.Snap.Index, r.Last(), files, err)
 	}
 }
 
@@ -439,7 +393,6 @@ func TestPurgeAfterCloseChangesNothing(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
 	w := writeLog(t, 100, 40, 80)
 	d := openTestDir(t, w.dir)
-	d.mustLoad(t)
 	d.mustClose(t)
 	before := disktest.Segments(t, w.dir)
 	must(t, d.Purge(80))
@@ -551,46 +504,12 @@ func TestInstallInterrupted(t *testing.T) {
 	}
 }
 
-// A purged snapshot file is reused for the next snapshot, which may be shorter.
-func TestPurgedSnapshotIsReused(t *testing.T) {
-	d := openTestDir(t, t.TempDir())
-	must(t, os.Mkdir(d.LogDir(), 0o700))
-	state := kv.NewState()
-	write := func(index uint64, state *kv.State) {
-		t.Helper()
-		e := entry(index, 1)
-		e.Data = testBatch("key", "value")
-		disktest.Apply(t, state, e)
-		if _, err := d.WriteSnapshot(SnapshotHeader{Index: index, Term: 1, Members: singleMember()}, state); err != nil {
-			t.Fatal(err)
-		}
-	}
-	long := kv.NewState()
-	e := entry(1, 1)
-	e.Data = testBatch("long", strings.Repeat("x", 10_000))
-	disktest.Apply(t, long, e)
-	write(2, long)
-	before, err := os.Stat(d.SnapshotPath(2))
+// A snapshot that is being sent remains readable when it is purged.
+func TestPurgeWhileSending(t *testing.T) {
+	d := openTestDir(t, writeLog(t, 10, 5).dir)
+	f, err := d.OpenSnapshot(1)
 	must(t, err)
-	write(3, state)
-	must(t, d.Purge(3))
-	write(4, state)
-	after, err := os.Stat(d.SnapshotPath(4))
-	if err != nil || !os.SameFile(before, after) || after.Size() >= before.Size() {
-		t.Fatalf("snapshot 4 is not the purged file, truncated: %v, %v", after, err)
-	}
-	f, err := d.OpenSnapshot(3)
-	must(t, err)
-	must(t, d.Purge(4))
-	write(5, state)
-	head, err := kv.VerifySnapshot(f)
-	if h, herr := DecodeHeader(head); err != nil || herr != nil || h.Index != 3 {
-		t.Errorf("a purged snapshot was overwritten while it was being sent: %+v, %v, %v", h, err, herr)
-	}
-	if err := f.Close(); err != nil {
-		t.Error(err)
-	}
-	if h, got, err := d.ReadSnapshot(4); err != nil || h.Index != 4 || got.Applied() != 4 {
-		t.Fatalf("snapshot 4 contains %+v, %v", h, err)
-	}
+	defer f.Close()
+	must(t, d.Purge(5))
+	must(t, second(kv.VerifySnapshot(f)))
 }

@@ -175,7 +175,7 @@ func (f *fixture) start(t *testing.T) (wrong string, refusal error) {
 			wrong = fmt.Sprint("panic: ", p)
 		}
 	}()
-	d, err := Open(f.dir, 1, 2, quietLog)
+	d, err := Open(f.dir, 1, quietLog)
 	if err != nil {
 		return "", err
 	}

@@ -92,27 +92,15 @@ func TestReadErrorsAreNotDamage(t *testing.T) {
 	}
 }
 
-// If the newest snapshot cannot be read, an older one is used. Damage to the older files is not a reason to retire,
-// because the member does not need them once the newest snapshot can be read again.
+// Damage to a snapshot that was being replaced is not a reason to retire while its replacement cannot be read.
 func TestUnreadableSnapshotAndOlderDamage(t *testing.T) {
-	for name, damage := range map[string]func(d *Store) error{
-		"none":            nil,
-		"older snapshot":  func(d *Store) error { return os.Truncate(d.SnapshotPath(1), 20) },
-		"older segment":   func(d *Store) error { return os.Truncate(disktest.Segments(t, d.Dir)[0], 1000) },
-		"missing segment": func(d *Store) error { return os.Remove(disktest.Segments(t, d.Dir)[0]) },
-	} {
-		d := openTestDir(t, writeLog(t, 500, 490).dir)
-		restore := failReads(t, d.SnapshotPath(490))
-		want := uint64(1)
-		if damage != nil {
-			must(t, damage(d))
-			wantUnreadable(t, name, second(d.Load()))
-			restore()
-			want = 490
-		}
-		if r := d.mustLoad(t); r.Snap.Index != want || r.Last() != 500 {
-			t.Errorf("%s: loaded snapshot %d and the log up to entry %d", name, r.Snap.Index, r.Last())
-		}
+	d := openTestDir(t, writeLog(t, 50, 40).dir)
+	must(t, os.Truncate(d.SnapshotPath(1), 20))
+	restore := failReads(t, d.SnapshotPath(40))
+	wantUnreadable(t, "Load", second(d.Load()))
+	restore()
+	if r := d.mustLoad(t); r.Snap.Index != 40 || r.Last() != 50 {
+		t.Errorf("loaded snapshot %d and the log up to entry %d", r.Snap.Index, r.Last())
 	}
 }
 

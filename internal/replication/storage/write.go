@@ -13,7 +13,6 @@ type Log interface {
 	Install(meta *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error
 	Release(snapshotIndex uint64) error
 	SnapshotHeader(index uint64) (SnapshotHeader, error)
-	OldestSnapshot() uint64
 }
 
 // Write is one update of the log. It has at most one of Install and Record.
@@ -25,6 +24,5 @@ type Write struct {
 
 	// The remaining fields are set when the write is complete.
 	Installed SnapshotHeader // the header of Install's file
-	Oldest    uint64         // after Record: the oldest snapshot to keep, or 0 to keep all
 	Took      time.Duration  // how long the write took
 }

@@ -150,25 +150,12 @@ func (r *Recorder) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ent
 	return nil
 }
 
-// Release checks that two snapshots remain usable, and that older ones are deleted only afterwards.
+// Release checks that the log on disk has recorded and committed the snapshot.
 func (r *Recorder) Release(index uint64) error {
-	files, err := r.Snapshots()
-	if err != nil {
-		return err
-	}
 	r.mu.Lock()
 	r.mu.counts.Releases++
-	usable := 0
-	for _, i := range files {
-		if i >= index && r.mu.snapshots[i] {
-			usable++
-		}
-	}
-	if usable < 2 && files[0] < index {
-		r.t.Errorf("member %d releases the log before %d, but only %d of the snapshots %v do not need it", r.id, index, usable, files)
-	}
-	if files[0] >= index {
-		r.t.Errorf("member %d deleted the snapshots before %d before it released their log", r.id, index)
+	if !r.mu.snapshots[index] || r.mu.hard.GetCommit() < index {
+		r.t.Errorf("member %d releases the log before %d, but cannot start from that snapshot", r.id, index)
 	}
 	r.mu.Unlock()
 	return r.Store.Release(index)

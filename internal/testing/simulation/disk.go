@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -29,7 +30,6 @@ import (
 // data that was not synced, and the simulation fails if the disk is used after an error.
 type Disk struct {
 	m         *member
-	keep      int
 	meta      storage.Metadata
 	log       engine.Log
 	snaps     map[uint64][]byte // index → complete file
@@ -53,7 +53,7 @@ type Disk struct {
 }
 
 func newDisk(m *member) *Disk {
-	return &Disk{m: m, keep: 2, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: recovery.NewStartLog()}
+	return &Disk{m: m, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: recovery.NewStartLog()}
 }
 
 const (
@@ -86,26 +86,6 @@ func (d *Disk) ReceiveSnapshot(index uint64, body io.Reader, fits func(storage.S
 	d.snaps[index] = b
 	delete(d.spoiled, index)
 	return nil
-}
-
-// ForgetSnapshot removes a damaged snapshot from the recorded ones, and returns the newest of the others.
-func (d *Disk) ForgetSnapshot(index uint64) (newest uint64) {
-	d.recorded = slices.DeleteFunc(d.recorded, func(i uint64) bool { return i == index })
-	if len(d.recorded) > 0 {
-		newest = d.recorded[len(d.recorded)-1]
-	}
-	return newest
-}
-
-// QuarantineSnapshots removes snapshots with wrong data.
-func (d *Disk) QuarantineSnapshots(good, applied uint64) (names []string, err error) {
-	for _, i := range slices.Sorted(maps.Keys(d.snaps)) {
-		if i > good && i <= applied {
-			names = append(names, fmt.Sprint(i))
-			delete(d.snaps, i)
-		}
-	}
-	return names, nil
 }
 
 // must ends the simulation if there is an error that only a bug in the simulation can cause.
@@ -166,7 +146,7 @@ func (d *Disk) encodeSnapshot(h storage.SnapshotHeader, state *kv.State) []byte 
 	return b.Bytes()
 }
 
-// load reads the newest recorded snapshot that is not damaged, and the log after it, like Store.Load.
+// load reads the oldest usable snapshot, and the log after it, like Store.Load.
 func (d *Disk) load() (*storage.Loaded, error) {
 	switch {
 	case d.retired != nil:
@@ -188,48 +168,51 @@ func (d *Disk) load() (*storage.Loaded, error) {
 		}
 	}
 	marks = slices.DeleteFunc(marks, func(s *raftpb.SnapshotMetadata) bool { return s.GetIndex() > r.Hard.GetCommit() })
-	d.recorded = nil
-	for _, s := range marks {
-		if d.snaps[s.GetIndex()] != nil {
-			d.recorded = append(d.recorded, s.GetIndex())
+	slices.SortFunc(marks, func(a, b *raftpb.SnapshotMetadata) int { return cmp.Compare(a.GetIndex(), b.GetIndex()) })
+	err := continueLog(r, ents) // succeeds only if the member has never had a snapshot
+	for _, mark := range marks {
+		r.Snap, r.State, err = d.ReadSnapshot(mark.GetIndex())
+		if err == nil && r.Snap.Term != mark.GetTerm() {
+			err = fmt.Errorf("snapshot %d is of term %d, the log expects %d", r.Snap.Index, r.Snap.Term, mark.GetTerm())
+		}
+		if err == nil {
+			err = continueLog(r, ents)
+		}
+		if err == nil {
+			d.recorded = []uint64{r.Snap.Index}
+			break
 		}
 	}
-	var damaged []error
-	for _, s := range slices.Backward(marks) {
-		h, state, err := d.ReadSnapshot(s.GetIndex())
-		if err == nil && h.Term != s.GetTerm() {
-			err = fmt.Errorf("snapshot %d is of term %d, the log expects %d", s.GetIndex(), h.Term, s.GetTerm())
-		}
-		if err != nil {
-			damaged = append(damaged, err)
-			d.recorded = slices.DeleteFunc(d.recorded, func(i uint64) bool { return i == s.GetIndex() })
-			continue
-		}
-		r.Snap, r.State = h, state
-		break
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", storage.ErrDamaged, err)
 	}
-	if r.Snap.Index == 0 && len(damaged) > 0 {
-		return nil, fmt.Errorf("%w: no usable snapshot: %w", storage.ErrDamaged, errors.Join(damaged...))
-	}
-	for _, e := range ents {
-		if e.GetIndex() <= r.Snap.Index { // it replaced all later entries
-			r.Entries = nil
-			continue
-		}
-		at := e.GetIndex() - r.Snap.Index - 1
-		if at > uint64(len(r.Entries)) {
-			return nil, fmt.Errorf("%w: entry %d follows %d entries", storage.ErrDamaged, e.GetIndex(), len(r.Entries))
-		}
-		r.Entries = append(r.Entries[:at], e)
-	}
-	if err := r.Check("sim"); err != nil {
-		return nil, err
-	}
-	if len(damaged) > 0 {
+	if len(marks) > 0 && r.Snap.Index < marks[len(marks)-1].GetIndex() {
 		d.m.w.cover.Hit("load/older snapshot")
 	}
 	d.log.Sync()
+	d.removeSnapshots(func(i uint64) bool { return i != r.Snap.Index })
 	return r, nil
+}
+
+// continueLog sets r.Entries to the log after r.Snap, and checks it. ents are in the order in which they were written.
+func continueLog(r *storage.Loaded, ents []*raftpb.Entry) error {
+	r.Entries = nil
+	for _, e := range ents {
+		for len(r.Entries) > 0 && r.Entries[len(r.Entries)-1].GetIndex() >= e.GetIndex() { // e replaces them
+			r.Entries = r.Entries[:len(r.Entries)-1]
+		}
+		if e.GetIndex() > r.Snap.Index {
+			r.Entries = append(r.Entries, e)
+		}
+	}
+	return r.Check("sim")
+}
+
+// removeSnapshots deletes the snapshots whose index is obsolete.
+func (d *Disk) removeSnapshots(obsolete func(index uint64) bool) {
+	maps.DeleteFunc(d.snaps, func(i uint64, _ []byte) bool { return obsolete(i) })
+	maps.DeleteFunc(d.spoiled, func(i uint64, _ bool) bool { return obsolete(i) })
+	d.recorded = slices.DeleteFunc(d.recorded, obsolete)
 }
 
 func decoded[M proto.Message](b []byte, m M) M {
@@ -316,20 +299,10 @@ func (d *Disk) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []
 // Release does nothing, because Purge deletes the old log.
 func (d *Disk) Release(uint64) error { d.use("release"); return nil }
 
-// OldestSnapshot returns the oldest snapshot to keep, or 0 to keep all.
-func (d *Disk) OldestSnapshot() uint64 {
-	if len(d.recorded) <= d.keep {
-		return 0
-	}
-	d.recorded = slices.Clone(d.recorded[len(d.recorded)-d.keep:])
-	return d.recorded[0]
-}
-
 // Purge deletes the snapshots before oldest, and all of the log that only they need. The real disk deletes whole
 // segments, so it may keep more.
 func (d *Disk) Purge(oldest uint64) error {
-	maps.DeleteFunc(d.snaps, func(i uint64, _ []byte) bool { return i < oldest })
-	maps.DeleteFunc(d.spoiled, func(i uint64, _ bool) bool { return i < oldest })
+	d.removeSnapshots(func(i uint64) bool { return i < oldest })
 	all := d.log.Records()
 	synced := len(all) - d.log.Unsynced()
 	// The log is deleted from its beginning, in the order in which it was written. So everything that was written after
@@ -480,7 +453,6 @@ func (d *Disk) NextIncarnation(seen uint64) (uint64, error) {
 func (d *Disk) copy() *Disk {
 	c := &Disk{
 		m:          d.m,
-		keep:       d.keep,
 		meta:       d.meta,
 		snaps:      maps.Clone(d.snaps),
 		history:    d.history,

@@ -41,10 +41,11 @@ func (w *world) injectLosses(factor float64) {
 	}
 	if r.Chance(w.prof.spoil * factor) {
 		switch m := w.victim(); {
-		case len(m.disk.recorded) > 1 && r.Chance(0.5): // the member can start from the older snapshot
+		case m.id == 0 || !w.risks(m):
+		case len(m.disk.recorded) > 0 && r.Chance(0.5): // harmless if the member replaces the snapshot before it stops
 			m.disk.spoil(r, m.disk.recorded[len(m.disk.recorded)-1:])
 			w.mark("rot", m)
-		case m.id != 0 && w.risks(m):
+		default:
 			w.damage(m)
 		}
 	}
@@ -68,7 +69,7 @@ func (w *world) risks(m *member) bool {
 	intact := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
 		o := w.owners[id]
 		return o == nil || o == m || w.hasFailed(id) || w.hasLostWrites(o.disk) ||
-			o.disk.logDamaged || len(o.disk.spoiled) > 1
+			o.disk.logDamaged || len(o.disk.spoiled) > 0
 	})
 	return 2*len(intact) > len(voters) || w.faults.Chance(w.prof.risk)
 }

@@ -453,17 +453,14 @@ func (w *world) writeSnapshot(p *process, h storage.SnapshotHeader, state *kv.St
 		}
 		size, err := p.member.disk.WriteSnapshot(h, state)
 		d := fsm.Snapshot{Header: h, Bytes: size, Err: err}
-		purge := func(oldest uint64) {
+		ended := func() {
 			if p.member.process != p {
 				return
-			}
-			if oldest > 0 {
-				must(p.member.disk.Purge(oldest))
 			}
 			p.machine.SnapshotEnded(d)
 			w.applySoon(p)
 		}
-		p.node.RecordSnapshot(d, func(oldest uint64) { w.q.After(w.faults.Between(0, 5*ms), func() { purge(oldest) }) })
+		p.node.RecordSnapshot(d, func() { w.q.After(w.faults.Between(0, 5*ms), ended) })
 		w.wake(p)
 	})
 }

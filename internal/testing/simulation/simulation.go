@@ -72,8 +72,8 @@ type Node interface {
 	Busy() bool   // reports whether another Round has something to do
 	Shutdown()    // runs after the last Round, and closes Commits
 
-	// RecordSnapshot records a snapshot file in the log. A later Round calls done with the oldest snapshot to keep.
-	RecordSnapshot(s fsm.Snapshot, done func(oldest uint64))
+	// RecordSnapshot records a snapshot file in the log. A later Round calls done.
+	RecordSnapshot(s fsm.Snapshot, done func())
 	// Term returns the term of an entry in the log in memory, or 0.
 	Term(index uint64) uint64
 
