@@ -754,7 +754,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		must(t, s.open(ctx))
 		q := s.store.quota
-		if got := []int64{s.disk.Reserve, s.disk.MaxState, q.MaxHeap, q.MaxData()}; q.DiskFree() == 0 ||
+		if got := []int64{s.disk.Reserve, s.disk.MaxState, q.Memory.MaxHeap(), q.MaxData()}; q.DiskFree() == 0 ||
 			!slices.Equal(got, []int64{130 << 20, 48 << 30, 48 << 30, 40 << 20}) {
 			t.Errorf("the limits are %d, and %d bytes are free", got, q.DiskFree())
 		}

@@ -421,7 +421,7 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	return s.data.Read(ctx, 0, true, func(v *kv.View) error {
-		limits := frontend.Limits{MaxHeap: s.quota.MaxHeap, AbortLog: s.log}
+		limits := frontend.Limits{MaxHeap: s.quota.Memory.MaxHeap(), AbortLog: s.log}
 		ctx, pin := frontend.PinBackup(ctx, s, &limits, func() {}) // a write to a file cannot be interrupted
 		defer pin.Release()
 		return httpapi.WriteExport(ctx, w, v, s.cfg.AlwaysAuthenticates())
@@ -511,7 +511,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		data:             data,
 		state:            n.state,
 		node:             n,
-		quota:            &quota.Monitor{DiskReserve: n.cfg.DiskReserve, MaxHeap: n.cfg.MaxHeap()},
+		quota:            &quota.Monitor{DiskReserve: n.cfg.DiskReserve, Memory: n.cfg.Memory},
 		cfg:              n.cfg,
 		log:              n.log,
 		committedAtStart: loaded.Hard.GetCommit(),
@@ -580,6 +580,13 @@ func (s *kvstore) startCore(g *wait.Group, commitC <-chan *fsm.Commit, machine *
 func (s *kvstore) reportFailure(err error) {
 	if err != nil {
 		s.failC <- err
+	}
+}
+
+// compactLog requests a snapshot, so that the files before it can be deleted, unless the last one is up to date.
+func (s *kvstore) compactLog() {
+	if s.state.Applied.At() > s.node.status.Load().SnapshotIndex {
+		s.node.requestSnapshot()
 	}
 }
 

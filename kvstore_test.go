@@ -314,32 +314,6 @@ func TestUpdatesAboveDataLimit(t *testing.T) {
 	})
 }
 
-// If the data itself has filled the disk, deleting keys frees space: a new snapshot replaces the large ones,
-// although the log has few new entries.
-func TestDeletesFreeDiskSpace(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries, cfg.DiskReserve = 1<<40, 1<<30 })
-		n := c.leader()
-		for i := range 8 {
-			n.mustPut(fmt.Sprint("k", i), strings.Repeat("v", 100_000))
-		}
-		index := func() uint64 { return n.node.status.Load().SnapshotIndex }
-		before := index()
-		n.node.requestSnapshot()
-		c.wait("a snapshot", func() bool { return index() > before })
-		n.store.quota.SetDisk(1<<30 - 1)
-		n.background.Go("history limiter", n.store.limitHistory) // it drops the deleted values
-		time.Sleep(2 * time.Second)                              // until it has noticed the shortage
-		before = index()
-		for i := range 8 {
-			if _, err := n.store.delete(c.ctx(), fmt.Sprint("k", i)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		c.wait("a snapshot of what is left", func() bool { return index() > before })
-	})
-}
-
 // A scheduled backup contains all writes that were acknowledged before it started. A member that cannot ensure that
 // writes none.
 func TestBackupIsUpToDate(t *testing.T) {
@@ -365,7 +339,7 @@ func TestBackupGivesWayToWrites(t *testing.T) {
 	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		n.mustPut("k", "old")
-		n.store.quota.MaxHeap = 100
+		n.store.quota.Memory = 100
 		r, w := io.Pipe()
 		go func() { w.CloseWithError(n.store.export(t.Context(), w)) }()
 		time.Sleep(time.Second)

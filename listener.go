@@ -192,7 +192,7 @@ func (s *server) apiLimits() frontend.Limits {
 		MaxInFlight:    s.cfg.MaxInFlight,
 		MaxExports:     config.MaxExports,
 		Memory:         access.NewMemory(s.cfg.CapBuffer(config.MaxClientBytes)),
-		MaxHeap:        s.cfg.MaxHeap(),
+		MaxHeap:        s.cfg.Memory.MaxHeap(),
 		Etcd:           s.cfg.EtcdLimits,
 		AbortLog:       logging.Sampled(s.log),
 	}

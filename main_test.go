@@ -20,10 +20,12 @@ import (
 
 // openServer returns a server that is ready to run. It has no ports, because virtual time would not pass while a real
 // port is served.
-func openServer(t *testing.T) *server {
+func openServer(t *testing.T, flags ...string) *server {
 	t.Helper()
-	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0"}, nil)
+	defaults := []string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0"}
+	cfg, err := config.Parse(append(defaults, flags...), nil)
 	must(t, err)
+	cfg.ApplyMemoryLimit(64 << 30)
 	s := newServer(cfg, zap.NewNop())
 	must(t, s.open(t.Context()))
 	for _, p := range s.ports {

@@ -115,6 +115,9 @@ type Status struct {
 type HistoryStatus struct {
 	Since time.Time `json:"since,omitzero"` // every later change can be undone; zero if no change has a time yet
 	Bytes int64     `json:"bytes"`          // memory that the history uses
+
+	// ShortenedBy is MemoryLow or DiskLow if changes are dropped early because the data needs that resource.
+	ShortenedBy Shortage `json:"shortened_by,omitempty"`
 }
 
 // Shortage names the resource that a member is low on.
@@ -137,6 +140,12 @@ type Sizes struct {
 	DataLimitBytes int64 `json:"data_limit_bytes,omitempty"` // the effective limit, as far as this member knows
 	WALBytes       int64 `json:"wal_bytes"`                  // log files on disk
 	SnapshotBytes  int64 `json:"snapshot_bytes"`             // snapshot files on disk
+
+	// DiskLimitBytes is how much data and history this member's disk has room for, beside the files of other programs.
+	// It is 0 if the disk is so full that a shorter history would not help.
+	DiskLimitBytes int64 `json:"disk_limit_bytes,omitempty"`
+	// VolumeLimitBytes is how much data and history would fit if the member had the file system to itself.
+	VolumeLimitBytes int64 `json:"volume_limit_bytes,omitempty"`
 }
 
 // Peer is another member, as seen by the responding member.

@@ -24,6 +24,9 @@ type BackupStatus struct {
 	Latest Backup    `json:"latest,omitzero"` // the newest complete backup; zero if there is none yet
 	Oldest time.Time `json:"oldest,omitzero"` // the time of the oldest backup
 
+	// Shortened is true if the member keeps fewer backups than it should, for lack of disk space.
+	Shortened bool `json:"shortened,omitempty"`
+
 	// Encrypted is true if the member encrypts its backups. The member has no private key, so undo cannot use
 	// the backups.
 	Encrypted bool `json:"encrypted,omitempty"`

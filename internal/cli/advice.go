@@ -19,6 +19,9 @@ func (s survey) advice() (all []string) {
 	if advice := s.backupAdvice(); advice != "" {
 		all = append(all, advice)
 	}
+	if advice := s.historyAdvice(); advice != "" {
+		all = append(all, advice)
+	}
 	if versions := s.versions(); len(versions) > 1 {
 		all = append(all, fmt.Sprintf("the members run different versions (%s): finish the upgrade", strings.Join(versions, ", ")))
 	}
@@ -39,6 +42,28 @@ func (s survey) backupAdvice() string {
 		return "backups are only on the same disks as the data: set --backup-dir to another disk or to s3://BUCKET/PREFIX"
 	}
 	return "backups are off, so undo reaches no further than the history: see --backup-dir in pontoon help flags"
+}
+
+func (s survey) historyAdvice() string {
+	for _, status := range s.statuses() {
+		switch status.History.ShortenedBy {
+		case api.DiskLow:
+			return "the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes"
+		case api.MemoryLow:
+			return "the history was shortened for lack of memory: to keep more, add memory, and raise --max-data-bytes if it is set"
+		}
+	}
+	return ""
+}
+
+// findShortenedBackups adds advice for each member that has no room for all of its backups.
+func (s survey) findShortenedBackups() {
+	for i, m := range s {
+		if b := m.status.Backups; b != nil && b.Shortened {
+			s[i].advice = append(s[i].advice, "old backups were deleted early for lack of disk space: "+
+				"free some space, or set --backup-dir to another disk")
+		}
+	}
 }
 
 // versions returns the distinct versions of the members that have responded.

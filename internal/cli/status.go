@@ -76,6 +76,7 @@ func (c *call) surveyMembers() (survey, error) {
 	}
 
 	s.findUnprotectedPeerPorts()
+	s.findShortenedBackups()
 	s.compareFlags()
 	s.findDataLimit()
 	return s, nil

@@ -258,7 +258,12 @@ func TestStatusAdvice(t *testing.T) {
 	for i, heartbeat := range []string{"1s", "1s", "2s", "1s"} {
 		s[i].status.Flags = map[string]string{"heartbeat": heartbeat}
 	}
+	s[3].status.Backups = &api.BackupStatus{Shortened: true}
+	s[1].status.History.ShortenedBy = api.DiskLow
 	const want = "Advice:  member 3: --heartbeat is 2s, but 1s on member 1: set the same value\n" +
+		"Advice:  member 4: old backups were deleted early for lack of disk space: " +
+		"free some space, or set --backup-dir to another disk\n" +
+		"Advice:  the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes\n" +
 		"Advice:  the members run different versions (v, w): finish the upgrade\n" +
 		"Advice:  4 voters tolerate no more failures than 3: add or remove one\n"
 	if code, stdout, _ := runStatus(t, serveFixedSurvey(t, s, true)); code != 0 || !strings.HasSuffix(stdout, want) {

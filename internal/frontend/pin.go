@@ -8,6 +8,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 )
 
@@ -16,11 +17,6 @@ const pinCheckInterval = 100 * time.Millisecond
 
 // abortGrace is how long an aborted backup may take to send its error, before its client is disconnected.
 const abortGrace = time.Second
-
-// maxPinnedHeap returns the live heap above which pins abort their requests, given the one at which writes are rejected.
-// It is 70% of the memory, which is more than a full store needs. The margin can be small, because most of what a write
-// allocates is garbage, so the live heap grows by only a few percent between two collections.
-func maxPinnedHeap(maxHeap int64) int64 { return maxHeap / 15 * 14 }
 
 // Pin limits the old data that a request keeps in memory while it waits for its client, or for a budget.
 //
@@ -135,7 +131,7 @@ func (p *Pin) mustAbort(since int64, now kv.History, err error) bool {
 		return false
 	}
 	keepsOldData := since != 0 && since < now.Released()
-	return keepsOldData && host.LiveHeapExceeds(maxPinnedHeap(p.limits.MaxHeap))
+	return keepsOldData && host.LiveHeapExceeds(space.MaxPinnedHeap(p.limits.MaxHeap))
 }
 
 // abortRequest makes the request return. The caller holds the lock.

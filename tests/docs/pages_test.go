@@ -243,7 +243,7 @@ func TestReadmeNames(t *testing.T) {
 		"max-request-timeout": "1m0s",
 		"max-value-bytes":     "1MiB",
 		"catch-up-bytes":      "16MiB",
-		"max-data-bytes":      "half of the container's or machine's memory",
+		"max-data-bytes":      "40% of the container's or machine's memory",
 	} {
 		if flags[name] != value {
 			t.Errorf("the default of --%s is %s, but the documents describe it as %s", name, flags[name], value)

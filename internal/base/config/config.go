@@ -19,7 +19,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -31,6 +30,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/space"
 )
 
 // Config is the configuration of one member. The zero value is not usable: start from Default.
@@ -90,9 +90,9 @@ type Config struct {
 	DiskReserve   int64 // free bytes below which writes get 507
 	// MaxDataBytes limits the memory that the data uses. Above it, requests that add data get 507. Zero means no limit.
 	MaxDataBytes int64
-	// HistoryBytes is the memory for changes older than 10 minutes, in addition to the peak size of the data.
+	// HistoryBytes is the memory for the history, in addition to the share that grows with the data.
 	HistoryBytes int64
-	memory       int64 // bytes that this process may use, or 0 if unknown
+	Memory       space.Memory // set by ApplyMemoryLimit
 	EtcdLimits   EtcdLimits
 
 	LogLevel  zapcore.Level
@@ -292,10 +292,10 @@ func (c *Config) limitFlags(fs *pflag.FlagSet) {
 		"free disk `size` below which writes get 507; at least 128MiB, or 0 to disable the check")
 	fs.Var((*byteSize)(&c.MaxDataBytes), "max-data-bytes",
 		"memory `size` of the data above which requests that add data get 507; the smallest value of all voters applies "+
-			"(default half of the container's or machine's memory)")
+			"(default 40% of the container's or machine's memory)")
 	fs.Var((*byteSize)(&c.HistoryBytes), "history-bytes",
-		"memory `size` for changes older than 10 minutes, in addition to the largest size that the data had; "+
-			"with more, undo reaches further back, up to 48 hours. The leader's value applies")
+		"memory `size` for the history, in addition to a quarter of the data's size and room for large deletes; "+
+			"with more, undo reaches further back, up to a week. The leader's value applies")
 }
 
 // Parse applies args (without the program's name), then the variables in environ (in the format of os.Environ) for
@@ -505,10 +505,10 @@ func (c *Config) CommonFlags() map[string]string {
 
 // ApplyMemoryLimit adapts limits to the memory that the process may use, in bytes; 0 if that is unknown.
 func (c *Config) ApplyMemoryLimit(total int64) {
-	c.memory = total
-	quotaTooHigh := c.AsEtcd && total > 0 && c.MaxDataBytes > total/2 // etcd's quota is sized for a disk
+	c.Memory = space.Memory(total)
+	quotaTooHigh := c.AsEtcd && total > 0 && c.MaxDataBytes > c.Memory.MaxData() // etcd's quota is sized for a disk
 	if c.MaxDataBytes == 0 || quotaTooHigh {
-		c.MaxDataBytes = total / 2
+		c.MaxDataBytes = c.Memory.MaxData()
 	}
 	c.SnapshotBytes = c.CapBuffer(c.SnapshotBytes)
 	c.CatchUpBytes = c.CapBuffer(c.CatchUpBytes)
@@ -525,17 +525,14 @@ const (
 	minConns      = 64        // for each port, even if there is little memory
 )
 
-// minBuffer is the size in bytes below which limits for buffers never drop. It is enough for one transaction.
-const minBuffer = 5 << 20
-
 // CapBuffer returns the maximum size of a queue or buffer in bytes. This is the wanted size, reduced to 1/16 of the
-// memory if that is less. It is not reduced below minBuffer, or so far that the largest request to etcd's API would not
-// fit into the half that one token may use.
+// memory if that is less. It is not reduced below space.MinBuffer, or so far that the largest request to etcd's API
+// would not fit into the half that one token may use.
 func (c *Config) CapBuffer(wanted int64) int64 {
-	if c.memory == 0 {
+	if c.Memory == 0 {
 		return wanted
 	}
-	return min(wanted, max(c.memory/16, minBuffer, 3*int64(c.EtcdLimits.RequestBytes)))
+	return min(wanted, max(int64(c.Memory)/16, space.MinBuffer, 3*int64(c.EtcdLimits.RequestBytes)))
 }
 
 // maxPeerConns is the maximum number of connections from peers. Each peer needs ten. More wait to be accepted.
@@ -554,19 +551,6 @@ func SplitFileLimit(wanted int, files uint64) (clients, peers int) {
 	peers = reserve / 2
 	return max(clients, 1), max(peers, 1)
 }
-
-// MaxReplay returns how many bytes of the log a member may have to replay when it starts. The limit keeps a restart
-// from needing more memory than the previous process used.
-func (c *Config) MaxReplay() int64 {
-	if c.memory == 0 {
-		return math.MaxInt64
-	}
-	return max(c.memory/8, minBuffer)
-}
-
-// MaxHeap returns the size of the live heap, in bytes, above which requests that add data are rejected; 0 if there
-// is no limit. The rest of the memory is for requests in progress and the garbage collector.
-func (c *Config) MaxHeap() int64 { return c.memory / 4 * 3 }
 
 // PeerURL returns this member's URL in --cluster, or "" if it is missing there.
 func (c *Config) PeerURL() string {

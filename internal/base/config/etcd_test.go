@@ -94,7 +94,7 @@ func TestEtcdSettings(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", source, err)
 		}
-		c.ApplyMemoryLimit(4 << 30)
+		c.ApplyMemoryLimit(5 << 30)
 		got := fmt.Sprintln(c.ID, c.Join, c.PeerURL(), c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Clients, c.ForPeers(), c.CertAuth)
 		want := "2 true https://10.0.0.2:2380 https://127.0.0.1:2380,https://0.0.0.0:2380 " +
 			"[{127.0.0.1:2379 --listen-client-urls false} {10.0.0.2:2379 --listen-client-urls true}] " +

@@ -57,7 +57,7 @@ const (
 	noNameFilter = "certificates with other names would be accepted; use a CA that signs only the allowed ones"
 	onePeerCert  = "use one --peer-cert-file with the usages serverAuth and clientAuth"
 
-	ownHistory    = "changes are kept for 10 minutes to 48 hours; see PONTOON_HISTORY_BYTES"
+	ownHistory    = "changes are kept for up to a week; see PONTOON_HISTORY_BYTES"
 	noCompaction  = "old changes are discarded without batches or pauses to tune"
 	noBackend     = "no effect: the data is in memory, not in a bbolt file"
 	noDefrag      = "no effect: there is nothing to defragment"

@@ -57,7 +57,7 @@ func New(s *kv.State, authRequired bool, stop func() error) (*File, error) {
 	return f, err
 }
 
-// maxAge limits the archived changes in a snapshot. etcd stores each version in full, so a history of two days could
+// maxAge limits the archived changes in a snapshot. etcd stores each version in full, so a history of a week could
 // make the file a hundred times as large as the data.
 const maxAge = 10 * time.Minute
 

@@ -16,9 +16,13 @@ import (
 
 // HistoryLimits are the limits that the state enforces after each command, in bytes.
 type HistoryLimits struct {
-	// Total limits the sum of State.Memory and History.Bytes, from 0 to 2^60. The recent events are kept even if they
-	// exceed it.
+	// Total limits the sum of State.Memory and History.Bytes, from 0 to 2^60.
 	Total int64
+	// Min is the size at which the history is no longer shortened to meet Total, from 0 to 2^60. The events that are not
+	// archived yet are kept in any case.
+	Min int64
+	// Block limits a block of the archive, in addition to a sixteenth of the data, from 0 to 2^60.
+	Block int64
 	// Recent limits the events that are not archived yet, from 0 to MaxRecentBytes.
 	Recent int64
 }
@@ -27,24 +31,43 @@ type HistoryLimits struct {
 const MaxRecentBytes = 8 << 20
 
 // DefaultHistoryLimits apply until the first OpLimitHistory.
-var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Recent: MaxRecentBytes}
+var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 8 << 20, Recent: MaxRecentBytes}
 
 func (l *HistoryLimits) code(c *coder) {
 	number(c, &l.Total)
+	number(c, &l.Min)
+	number(c, &l.Block)
 	number(c, &l.Recent)
 }
 
 func (l *HistoryLimits) validate() error {
 	return errors.Join(
 		checkSize("data and history", l.Total, 0, maxMillis),
+		checkSize("the shortest history", l.Min, 0, maxMillis),
+		checkSize("a block", l.Block, 0, maxMillis),
 		checkSize("the recent events", l.Recent, 0, MaxRecentBytes),
 	)
 }
 
 // maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
-// block must be small compared with the memory that the history may use. That memory is at least a fifth of Total and,
-// for older events, many times Recent plus the size of the data.
-func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.Total/40, 8*l.Recent+data/2) }
+// block must be small compared with both limits of the history: the room within Total, and that of History.Excess.
+func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block+data/16) }
+
+// room returns how many bytes the history may use beside the data.
+func (l *HistoryLimits) room(data int64) int64 { return max(l.Total-data, l.Min) }
+
+// AtLimit reports whether the latest changes that were dropped had to go because of HistoryLimits.Total, and that limit
+// has not risen much since.
+func (h History) AtLimit() bool { return h.cutAt > 0 && h.limits.Total <= h.cutAt+h.cutAt/8 }
+
+// PeakData returns roughly the largest State.Memory during the period that the history covers.
+func (h History) PeakData() int64 {
+	peak := h.data
+	for i := range h.archive.len() {
+		peak = max(peak, h.archive.block(i).peakData)
+	}
+	return peak
+}
 
 // Limits returns the current limits.
 func (h History) Limits() HistoryLimits { return h.limits }
@@ -54,8 +77,9 @@ func (h History) Limits() HistoryLimits { return h.limits }
 func (s *State) trimHistory(dataBefore int64) {
 	h := &s.history
 	h.archiveExcess(dataBefore)
-	for h.archive.len() > 0 && s.Memory()+h.bytes() > h.limits.Total {
+	for h.archive.len() > 0 && h.bytes() > h.limits.room(s.Memory()) {
 		s.dropThrough(h.archive.block(0).last)
+		h.cutAt = h.limits.Total
 	}
 	if h.trimmedSize > h.limits.Recent/4 {
 		h.releaseTrimmed()
@@ -126,33 +150,27 @@ func (s *State) eraseHistory(*Command, uint64) Result {
 	return Result{Revision: s.revision}
 }
 
-// Excess returns the latest revision that must be dropped to meet the following limit, or 0 if the limit is met: the
-// revisions up to old may use allowance bytes, plus the peak size of the data during the period that the
-// remaining history covers. The result is at most old.
-//
-// Only whole blocks can be dropped, and a large delete may begin in a block that is full of earlier changes. So while
-// more than half of the data is gone, only the deleted records count in the oldest block that is kept.
-func (h History) Excess(old, allowance int64) int64 {
+// Excess returns the latest revision that must be dropped to meet the following limit, or 0 if the limit is met. The
+// history may use allowance bytes, plus a quarter of the data's peak size, plus the amount by which the data is now
+// below that peak. So a delete of any size fits, but keys that come and go earn no room. The peak is that of the period
+// that the remaining history covers.
+func (h History) Excess(allowance int64) int64 {
+	limit := func(peak int64) int64 { return allowance + peak/4 + (peak - h.data) }
+	if h.bytes() <= limit(h.PeakData()) {
+		return 0 // the usual case reads no events
+	}
+
 	// Go back in time, and find the oldest start for which the limit holds. The search cannot stop at the first start
 	// that exceeds it, because the data may have been much larger before that.
-	start := old + 1
+	start := h.revision + 1
 	size := int64(0)
 	peak := h.data
 	for p := range h.periods() {
 		peak = max(peak, p.peakData)
-		if p.first > old {
-			continue
-		}
-
-		needed := p.bytes
-		if p.deletedBytes > 0 && h.data < peak/2 {
-			needed = min(p.bytes, p.deletedBytes)
-		}
-		partlyRecent := p.last > old
-		if partlyRecent || size+needed <= allowance+peak {
+		size += p.bytes
+		if size <= limit(peak) {
 			start = p.first
 		}
-		size += p.bytes
 	}
 
 	if start <= h.first() {
@@ -175,10 +193,9 @@ func (h History) Room(revision int64) int64 {
 
 // period is a part of the history whose memory can only be freed as a whole: a recent revision, or a block.
 type period struct {
-	first, last  int64 // revisions
-	bytes        int64
-	deletedBytes int64 // see blockTotals; zero for a recent revision
-	peakData     int64 // about the largest State.Memory during the period
+	first, last int64 // revisions
+	bytes       int64
+	peakData    int64 // about the largest State.Memory during the period
 }
 
 // periods returns all periods of the history, newest first.
@@ -199,7 +216,7 @@ func (h *History) periods() iter.Seq[period] {
 		}
 		for i := h.archive.len() - 1; i >= 0; i-- {
 			b := h.archive.block(i)
-			if !yield(period{b.first, b.last, b.size(), b.deletedBytes, b.peakData}) {
+			if !yield(period{b.first, b.last, b.size(), b.peakData}) {
 				return
 			}
 		}

@@ -162,28 +162,40 @@ func TestTotalLimit(t *testing.T) {
 	}
 }
 
-// Old revisions use at most the allowance plus the size of the data. Recent ones stay, whatever their size.
+// Updates use at most the allowance plus a quarter of the data.
 func TestExcess(t *testing.T) {
 	const allowance = 200_000
 	for name, recent := range map[string]int64{"list": MaxRecentBytes, "archive": 5000} {
 		t.Run(name, func(t *testing.T) {
 			s := filledState(limitHistory(unlimited, recent), 50, 1000)
-			if to := s.History().Excess(100, allowance); to != 0 {
-				t.Errorf("revision %d is dropped, although the old revisions fit", to)
-			}
-			if to := s.History().Excess(500, 0); to == 0 || to > 500 {
-				t.Errorf("revision %d is dropped, if those up to 500 are old", to)
+			if to := s.History().Excess(20 * allowance); to != 0 {
+				t.Errorf("revision %d is dropped, although all revisions fit", to)
 			}
 
-			apply(t, s, dropThrough(s.History().Excess(s.Revision(), allowance)))
+			apply(t, s, dropThrough(s.History().Excess(allowance)))
 			h := s.History()
-			if limit := allowance + s.Memory(); h.Bytes() > limit || h.Bytes() < limit*3/4 {
+			if limit := allowance + s.Memory()/4; h.Bytes() > limit || h.Bytes() < limit*3/4 {
 				t.Errorf("the history has %d bytes, and its limit is %d", h.Bytes(), limit)
 			}
-			if to := h.Excess(s.Revision(), allowance); to != 0 {
+			if to := h.Excess(allowance); to != 0 {
 				t.Errorf("revision %d is dropped in a second round", to)
 			}
 		})
+	}
+}
+
+// Keys that are created and soon deleted, as in a job queue, earn no room.
+func TestExcessOfJobQueue(t *testing.T) {
+	const allowance = 100_000
+	s := filledState(limitHistory(unlimited, allowance/4), 100, 0)
+	random := rand.NewChaCha8([32]byte{})
+	for i := range 1000 {
+		job := fmt.Sprint("jobs/", i)
+		applyUnchecked(s, randomPut(random, job, 1000), del(job))
+	}
+	applyUnchecked(s, dropThrough(s.History().Excess(allowance)))
+	if size := s.History().Bytes(); size > allowance+s.Memory()/3 {
+		t.Errorf("the history has %d bytes", size)
 	}
 }
 
@@ -201,12 +213,12 @@ func TestExcessKeepsLargeDelete(t *testing.T) {
 					for range bytes / 1000 {
 						applyUnchecked(s, randomPut(random, "other", 1000))
 					}
-					return s.History().Excess(s.Revision(), allowance)
+					return s.History().Excess(allowance)
 				}
 				if to := writeThenExcess(allowance / 2); to > before {
 					t.Errorf("revision %d is dropped, but the delete follows revision %d", to, before)
 				}
-				if to := writeThenExcess(3 * allowance); to <= before {
+				if to := writeThenExcess(4 * allowance); to <= before {
 					t.Errorf("only revision %d is dropped, but the delete follows revision %d", to, before)
 				}
 			})

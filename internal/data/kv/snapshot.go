@@ -69,6 +69,7 @@ func (s *State) codeTotals(c *coder) {
 	number(c, &s.history.oldest)
 	s.leases.epochs.code(c)
 	s.history.limits.code(c)
+	number(c, &s.history.cutAt)
 	number(c, &s.tokens.revision)
 }
 

@@ -20,7 +20,7 @@ const unlimited = 1 << 40
 // limitHistory returns the command that sets the limits of the history. With a total of 0, it keeps only the recent
 // events. An event counts as 64 bytes, plus its previous record.
 func limitHistory(total, recent int64) Command {
-	return Command{Op: OpLimitHistory, Limits: &HistoryLimits{Total: total, Recent: recent}}
+	return Command{Op: OpLimitHistory, Limits: &HistoryLimits{Total: total, Block: recent, Recent: recent}}
 }
 
 func dropThrough(revision int64) Command { return Command{Op: OpDropHistory, Revision: revision} }

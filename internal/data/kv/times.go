@@ -11,7 +11,7 @@ import (
 // outcome of any command. The state records the first revision of each second, and keeps it as long as the history
 // does.
 const (
-	maxMarks = 200_000 // more than the seconds in two days; beyond this, the oldest revisions lose their times
+	maxMarks = 610_000 // more than the seconds in a week; beyond this, the oldest revisions lose their times
 
 	// maxClockLag is how many seconds a clock may be behind the latest mark without starting a new one. Members whose
 	// clocks differ a little would otherwise add a mark for each write. A clock that is far ahead, on the other hand,

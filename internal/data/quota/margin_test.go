@@ -23,7 +23,7 @@ func TestInMargin(t *testing.T) {
 		{"a new token", kv.OpCreateToken, kv.Usage{}, limit + 1, 0, false},
 		{"too large a heap", kv.OpPut, kv.Usage{}, limit + 1, limit + 1, false},
 	} {
-		r := Monitor{MaxHeap: limit}
+		r := Monitor{Memory: limit / 3 * 4}
 		r.SetMaxData(limit)
 		r.SetData(tt.data)
 		r.heap.Store(tt.heap)

@@ -5,7 +5,8 @@
 // accepted, but even a delete needs space in the log, so their total size is limited while the disk is full. Writes
 // resume automatically when there is enough space.
 //
-// Retention decides how much history the store keeps.
+// So that this rarely happens, Retention limits the history, and DiskPlanner limits old files and backups. Package space
+// calculates the room for each of them.
 package quota
 
 import (
@@ -23,6 +24,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 )
@@ -30,8 +32,7 @@ import (
 // Monitor tracks the usage of disk and memory, in bytes. Watch keeps it up to date.
 type Monitor struct {
 	DiskReserve int64 // disk space that must stay free
-	// MaxHeap limits the live heap, including data that exports and watches still pin. Zero means no limit.
-	MaxHeap int64
+	Memory      space.Memory
 
 	maxData atomic.Int64 // memory limit for the data; zero means no limit
 	data    atomic.Int64 // memory used by the data (kv.State.Memory)
@@ -41,6 +42,8 @@ type Monitor struct {
 	disk    wait.Value[api.Shortage]
 	cluster wait.Value[Cluster]
 
+	stateLimits wait.Value[space.StateLimits] // set by DiskPlanner
+
 	deletes, renewals atomic.Int64 // bytes of commands checked since the disks became full
 }
 
@@ -48,6 +51,7 @@ type Monitor struct {
 type Cluster struct {
 	Shortage        api.Shortage // no majority of the voters has more space than this
 	OthersHaveSpace bool         // a majority of the voters has space, not counting this member
+	MaxState        int64        // the result of space.ClusterLimit; zero means no limit
 }
 
 const (
@@ -68,7 +72,7 @@ func CompareShortages(a, b api.Shortage) int {
 // Shortage returns what this member is low on. The data limit does not count, because it applies to all members.
 func (m *Monitor) Shortage() api.Shortage {
 	disk := m.disk.Load()
-	if disk == api.NoShortage && exceeds(m.heap.Load(), m.MaxHeap) {
+	if disk == api.NoShortage && exceeds(m.heap.Load(), m.Memory.MaxHeap()) {
 		return api.MemoryLow
 	}
 	return disk
@@ -118,7 +122,7 @@ func (m *Monitor) Check(c *kv.Command) error {
 			errs.MemoryLow, m.data.Load()>>20, m.maxData.Load()>>20)
 	case cluster == api.MemoryLow:
 		return fmt.Errorf("%w: too few members have free memory; this one uses %d of %d MiB, including requests in progress",
-			errs.MemoryLow, m.heap.Load()>>20, m.MaxHeap>>20)
+			errs.MemoryLow, m.heap.Load()>>20, m.Memory.MaxHeap()>>20)
 	case m.Shortage() != api.NoShortage && c.Op != kv.OpKeepAlive:
 		return errs.MemberFull
 	}
@@ -131,6 +135,9 @@ func (m *Monitor) Check(c *kv.Command) error {
 func (m *Monitor) checkWhileFull(c *kv.Command) error {
 	if c.Grows() {
 		return errs.DiskLow
+	}
+	if c.Op == kv.OpLimitHistory { // without it, the deletes would free no space
+		return nil
 	}
 
 	used := &m.deletes
@@ -163,7 +170,7 @@ func exceeds(n, limit int64) bool { return limit > 0 && n > limit }
 
 // MemoryLow reports whether commands that add data are rejected because memory is low.
 func (m *Monitor) MemoryLow() bool {
-	return exceeds(m.data.Load(), m.maxData.Load()) || exceeds(m.heap.Load(), m.MaxHeap)
+	return exceeds(m.data.Load(), m.maxData.Load()) || exceeds(m.heap.Load(), m.Memory.MaxHeap())
 }
 
 // DiskLow reports whether this member's disk space is low.
@@ -178,6 +185,19 @@ func (m *Monitor) MaxData() int64 { return m.maxData.Load() }
 // SetMaxData changes the limit that MaxData returns.
 func (m *Monitor) SetMaxData(n int64) { m.maxData.Store(n) }
 
+// StateLimits returns how much data and history this member's disk has room for.
+func (m *Monitor) StateLimits() space.StateLimits { return m.stateLimits.Load() }
+
+// MaxState returns the cluster's limit for data and history together, and the resource that determines it: api.MemoryLow
+// or api.DiskLow.
+func (m *Monitor) MaxState() (int64, api.Shortage) {
+	memory := m.Memory.MaxState(m.MaxData())
+	if disk := m.cluster.Load().MaxState; exceeds(memory, disk) {
+		return disk, api.DiskLow
+	}
+	return memory, api.MemoryLow
+}
+
 // Data returns the memory used by the data.
 func (m *Monitor) Data() int64 { return m.data.Load() }
 
@@ -187,14 +207,10 @@ func (m *Monitor) SetData(n int64) { m.data.Store(n) }
 // SetHistory must be called after each change of the history.
 func (m *Monitor) SetHistory(n int64) { m.history.Store(n) }
 
-// DataAndHistory returns the memory used by the data and the history, which snapshots contain together.
-func (m *Monitor) DataAndHistory() int64 { return m.data.Load() + m.history.Load() }
-
-// SetDisk records the free disk space. Once disk space is low, it stays low until a sixteenth more than the reserve is
-// free, so that writes are not rejected and accepted in turn.
+// SetDisk records the free disk space. Once disk space is low, it stays low until space.Reserve.Resume is free.
 func (m *Monitor) SetDisk(free int64) {
 	m.free.Store(free)
-	stillLow := m.DiskLow() && free <= m.DiskReserve+m.DiskReserve/16
+	stillLow := m.DiskLow() && free < space.Reserve(m.DiskReserve).Resume()
 	switch {
 	case free < m.DiskReserve/2:
 		m.disk.Store(api.DiskFull)
@@ -221,8 +237,10 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	for {
 		m.CheckDisk(free, log)
 
-		m.heap.Store(host.LiveHeap())
-		if !exceeds(m.heap.Load(), m.MaxHeap) {
+		// The live heap includes what was allocated during the last collection, and what aborted requests held then. So
+		// writes are rejected only if another collection confirms it.
+		if heap := host.LiveHeap(); !exceeds(heap, m.Memory.MaxHeap()) {
+			m.heap.Store(heap)
 			pause = lookEvery
 		} else if time.Since(collected) >= pause {
 			runtime.GC()
@@ -239,7 +257,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 					zap.Int64("data_bytes", m.Data()),
 					zap.Int64("max_data_bytes", m.MaxData()),
 					zap.Int64("heap_bytes", m.heap.Load()),
-					zap.Int64("max_heap_bytes", m.MaxHeap))
+					zap.Int64("max_heap_bytes", m.Memory.MaxHeap()))
 			} else {
 				log.Info("memory is no longer low: accepting all writes", zap.Int64("data_bytes", m.Data()))
 			}
@@ -260,7 +278,7 @@ const (
 // not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
 func (m *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 	start := time.Now()
-	size := m.DataAndHistory()
+	size := m.data.Load() + m.history.Load()
 	if size < minReclaim {
 		return
 	}
@@ -269,7 +287,7 @@ func (m *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 		runtime.GC()
 		live := host.LiveHeap()
 		freed := live < size/2
-		bothFit := !exceeds(live+size, m.MaxHeap)
+		bothFit := !exceeds(live+size, m.Memory.MaxHeap())
 		if freed || bothFit {
 			return
 		}

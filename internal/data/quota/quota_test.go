@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 )
 
@@ -54,7 +55,7 @@ func TestCheck(t *testing.T) {
 			{"too much data", 100, 101, 0, errs.MemoryLow, nil},
 			{"too large a heap", 100, 0, 101, errs.MemoryLow, nil},
 		} {
-			r := Monitor{DiskReserve: 100, MaxHeap: 100}
+			r := Monitor{DiskReserve: 100, Memory: 134}
 			r.SetMaxData(100)
 			r.SetDisk(at.free)
 			r.SetData(at.data)
@@ -94,7 +95,7 @@ func TestOnlyAFullClusterSaysSo(t *testing.T) {
 		{"the other disks are low", 100, 0, Cluster{Shortage: api.DiskLow}, errs.DiskLow, errs.DiskLow, true},
 		{"the other heaps are too large", 100, 0, Cluster{Shortage: api.MemoryLow}, errs.MemoryLow, errs.MemoryLow, true},
 	} {
-		r := Monitor{DiskReserve: 100, MaxHeap: 100}
+		r := Monitor{DiskReserve: 100, Memory: 134}
 		r.SetDisk(tt.free)
 		r.heap.Store(tt.heap)
 		r.SetCluster(tt.cluster)
@@ -183,7 +184,7 @@ func TestWatch(t *testing.T) {
 		r.SetData(100)
 		expectLog("memory is no longer low")
 		expectLog("")
-		change <- func() { r.MaxHeap = 1 } // exceeded
+		change <- func() { r.Memory = 4 } // exceeded
 		expectLog("memory is nearly full")
 		cancel()
 		<-done
@@ -196,7 +197,7 @@ func txn(t kv.Txn) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &t} }
 func TestFreedMemoryIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		runtime.GC()
-		r, held := &Monitor{MaxHeap: host.LiveHeap() + 16<<20}, make([]byte, 32<<20)
+		r, held := &Monitor{Memory: space.Memory(host.LiveHeap()+16<<20) / 3 * 4}, make([]byte, 32<<20)
 		runtime.GC()
 		go r.Watch(t.Context(), func() (int64, error) { return 0, nil }, zap.NewNop())
 		time.Sleep(time.Second)

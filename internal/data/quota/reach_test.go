@@ -21,12 +21,12 @@ func TestReachTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows := regexp.MustCompile(`(?m)^\| (\d+) \| (\d+) (h|min) \| (\d+) (h|min) \|$`).FindAllStringSubmatch(string(page), -1)
+	rows := regexp.MustCompile(`(?m)^\| (\d+) \| (\d+) (days|h|min) \| (\d+) (days|h|min) \|$`).FindAllStringSubmatch(string(page), -1)
 	if len(rows) < 3 {
 		t.Fatalf("the table has only %d rows", len(rows))
 	}
 
-	units := map[string]time.Duration{"h": time.Hour, "min": time.Minute}
+	units := map[string]time.Duration{"days": 24 * time.Hour, "h": time.Hour, "min": time.Minute}
 	for _, row := range rows {
 		rate, _ := strconv.Atoi(row[1]) // digits
 		for column, valueBytes := range []int{32, 1024} {

@@ -5,7 +5,7 @@ import (
 	"sort"
 	"time"
 
-	"pontoon/api"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
@@ -14,40 +14,34 @@ import (
 // This file decides how much history the store keeps. The history is part of the data, so it can be shortened only by
 // commands, which the leader proposes. The oldest changes are dropped first, to meet these limits:
 //
-//   - Data and history together use at most 1.25 times the limit for the data. The state enforces this itself.
-//   - Changes that are older than recentAge use at most Retention.Allowance, plus the largest size that the data had
-//     during the period that the history covers. So a small store stays small, and yet a delete of all keys fits.
-//   - When recent changes are included, the allowance rises to an eighth of the member's memory, if that is larger.
-//     Otherwise, a client that overwrites a single key could fill the memory that requests need.
+//   - Data and history together fit in the memory and on the disks (package space). The state enforces this itself.
+//   - The history uses at most Retention.Allowance, plus a share that depends on the data (kv.History.Excess).
+//   - Watches and lists may still need the changes of the last recentAge, unless a client has compacted them. For
+//     these changes, the allowance rises to space.Memory.MaxRecentHistory.
 //   - No change is older than MaxHistoryAge.
 
 // MaxHistoryAge is the maximum age of a change in the history.
-const MaxHistoryAge = 48 * time.Hour
+const MaxHistoryAge = 7 * 24 * time.Hour
 
 const (
 	recentAge   = 10 * time.Minute // enough for clients of etcd's API that read old revisions, such as Kubernetes
-	sampleEvery = 10 * time.Second // also the interval between checks of the limits that depend on time
+	sampleEvery = 10 * time.Second // also the interval between checks of MaxHistoryAge
 
 	// recentBytes limits the newest changes, which are stored uncompressed so that watches can share them. It does not
 	// limit undo, because older changes move to the archive.
 	recentBytes = 2 << 20
-
-	minHeadroom       = 8 << 20   // space for a few large values, which watches would miss otherwise
-	unlimitedHeadroom = 256 << 20 // if the memory for the data is not limited
 )
 
 // Retention decides which commands limit the history.
 type Retention struct {
 	Allowance int64    // in bytes; see --history-bytes
-	Monitor   *Monitor // provides the size of the data, and its limit
+	Monitor   *Monitor // provides the limits for memory and disk
 
 	// samples record when the store reached its revisions, by this member's monotonic clock, for the last MaxHistoryAge.
 	// So a wrong wall clock cannot drop a change that was made while this member was running. After a restart, all
 	// changes count as recent for another ten minutes.
 	samples []sample
-	checked time.Time // when the limits that depend on time were last checked
-
-	dataAtShortage int64 // the largest size of the data since disk space became low; zero while it is not low
+	checked time.Time // when the latest sample was taken
 }
 
 type sample struct {
@@ -68,18 +62,15 @@ func (r *Retention) Run(ctx context.Context, data *replica.Replica, propose func
 // Next returns the command that the leader should propose now, or nil. Call it about once a second on every member,
 // because each can become the leader.
 func (r *Retention) Next(now time.Time, h kv.History) *kv.Command {
-	to := int64(0)
+	to := r.tooLarge(now, h)
 	if now.Sub(r.checked) >= sampleEvery {
 		r.checked = now
 		r.addSample(now, h.Revision())
-		to = r.expired(now, h)
+		to = max(to, r.tooOld(now, h))
 	}
-	to = max(to, r.exceedsMemory(h))
-	if r.keepsDisksFull(h) {
-		to = h.Revision()
-	}
+	to = min(to, h.Revision()-1) // some clients start their watches at the current revision
 
-	if limits := r.limits(h.Limits()); limits != h.Limits() {
+	if limits := r.limits(); limits != h.Limits() {
 		return &kv.Command{Op: kv.OpLimitHistory, Limits: &limits}
 	}
 	if to > h.Compacted() {
@@ -88,40 +79,32 @@ func (r *Retention) Next(now time.Time, h kv.History) *kv.Command {
 	return nil
 }
 
-// limits returns the limits that the state should enforce instead of the current ones.
-func (r *Retention) limits(current kv.HistoryLimits) kv.HistoryLimits {
-	maxData := r.Monitor.MaxData()
-	if maxData == 0 {
-		// Use the size of the data instead, rounded up so that the limit rarely changes. The limit never decreases,
-		// because that would drop a large delete.
-		rounded := (r.Monitor.Data()/unlimitedHeadroom + 1) * unlimitedHeadroom
-		return kv.HistoryLimits{Total: max(current.Total, rounded+unlimitedHeadroom), Recent: recentBytes}
+// limits returns the limits that the state should enforce.
+func (r *Retention) limits() kv.HistoryLimits {
+	total, _ := r.Monitor.MaxState()
+	return kv.HistoryLimits{
+		Total:  total,
+		Min:    space.MinHistory,
+		Block:  min(max(r.Allowance, space.MinHistory)/4, kv.DefaultHistoryLimits.Block),
+		Recent: recentBytes,
 	}
-	headroom := max(maxData/4, minHeadroom)
-	return kv.HistoryLimits{Total: maxData + headroom, Recent: min(headroom/8, recentBytes)}
 }
 
-// exceedsMemory returns the latest revision that must be dropped, however recent it is, to leave enough memory for
-// requests. It returns 0 if there is none.
-func (r *Retention) exceedsMemory(h kv.History) int64 {
-	allowance := max(r.Allowance, r.Monitor.MaxHeap/6) // MaxHeap is three quarters of the memory
-	if r.Monitor.MaxHeap == 0 || h.Bytes() <= allowance {
-		return 0
+// tooLarge returns the latest revision that must be dropped because of the size of the history, or 0.
+func (r *Retention) tooLarge(now time.Time, h kv.History) int64 {
+	// excess applies a limit only to the revisions up to last.
+	excess := func(last, allowance int64) int64 {
+		if last <= h.Compacted() {
+			return 0
+		}
+		return min(last, h.Excess(max(allowance, r.Allowance)))
 	}
-	return min(h.Excess(h.Revision(), allowance), h.Revision()-1)
-}
-
-// keepsDisksFull reports whether the cluster rejects writes for lack of disk space, and half of the data has been
-// deleted since that began. The deletes are meant to free space, but snapshots contain the deleted values for as long
-// as the history does. A shortage alone does not drop the history, because its cause may be something else.
-func (r *Retention) keepsDisksFull(h kv.History) bool {
-	if CompareShortages(r.Monitor.clusterShortage(), api.DiskLow) < 0 {
-		r.dataAtShortage = 0
-		return false
-	}
-	data := r.Monitor.Data()
-	r.dataAtShortage = max(r.dataAtShortage, data)
-	return data < r.dataAtShortage/2 && h.Bytes() > data
+	old, _ := r.revisionAt(now.Add(-recentAge))
+	return max(
+		excess(old, 0),
+		excess(h.Oldest()-1, space.MinHistory), // a compaction does not apply to the watches of the HTTP API
+		excess(h.Revision(), r.Monitor.Memory.MaxRecentHistory()),
+	)
 }
 
 // addSample records the current revision if it has changed, and forgets the samples that are no longer needed.
@@ -143,14 +126,11 @@ func (r *Retention) revisionAt(t time.Time) (int64, bool) {
 	return r.samples[i-1].revision, true
 }
 
-// expired returns the latest revision that is too old to keep, or 0. It spares the current revision, from which some
-// clients start their watches.
-func (r *Retention) expired(now time.Time, h kv.History) int64 {
-	old, ok := r.revisionAt(now.Add(-recentAge))
-	if !ok {
-		return 0
+// tooOld returns the latest revision that is older than MaxHistoryAge, or 0.
+func (r *Retention) tooOld(now time.Time, h kv.History) int64 {
+	if _, ok := r.revisionAt(now.Add(-recentAge)); !ok {
+		return 0 // the wall clock may not have been set yet
 	}
-	tooLarge := h.Excess(old, r.Allowance)
 
 	deadline := now.Add(-MaxHistoryAge)
 	tooOld, ok := r.revisionAt(deadline)
@@ -158,5 +138,5 @@ func (r *Retention) expired(now time.Time, h kv.History) int64 {
 		// Only the recorded times show the age of the changes from before this member's start.
 		tooOld = min(h.OlderThan(deadline), r.samples[0].revision)
 	}
-	return min(max(tooOld, tooLarge), h.Revision()-1)
+	return tooOld
 }

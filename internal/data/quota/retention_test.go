@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 )
 
@@ -64,14 +65,9 @@ func (c *testCluster) pass(d time.Duration) {
 func (c *testCluster) has(revision int64) bool { return revision > c.state.History().Compacted() }
 
 func TestHistoryLimits(t *testing.T) {
-	for maxData, want := range map[int64]kv.HistoryLimits{
-		1 << 20:   {Total: 9 << 20, Recent: 1 << 20},
-		128 << 20: {Total: 160 << 20, Recent: 2 << 20},
-		4 << 30:   {Total: 5 << 30, Recent: 2 << 20},
-		0:         {Total: 512 << 20, Recent: 2 << 20},
-	} {
+	for maxData, want := range map[int64]int64{1 << 20: 9 << 20, 128 << 20: 160 << 20, 4 << 30: 5 << 30, 0: space.Unlimited} {
 		c := newTestCluster(maxData)
-		if got := c.state.History().Limits(); got != want {
+		if got := c.state.History().Limits().Total; got != want {
 			t.Errorf("%d bytes of data: %+v, want %+v", maxData, got, want)
 		}
 		if command := c.leader.Next(c.now, c.state.History()); command != nil {
@@ -83,8 +79,8 @@ func TestHistoryLimits(t *testing.T) {
 // A client that keeps overwriting a few keys cannot fill the memory, but a large delete stays in the history.
 func TestRecentChangesLeaveMemoryForRequests(t *testing.T) {
 	const memory = 128 << 20
-	c := newTestCluster(memory / 2)
-	c.monitor.MaxHeap = memory / 4 * 3
+	c := newTestCluster(space.Memory(memory).MaxData())
+	c.monitor.Memory = memory
 	c.write(60, 4)
 	c.pass(time.Minute)
 	if got := c.state.History().Bytes(); got < memory/16 || got > memory/8+4<<20 {
@@ -100,19 +96,7 @@ func TestRecentChangesLeaveMemoryForRequests(t *testing.T) {
 	}
 }
 
-// Without a limit for the data, a new leader leaves room for the keys that were deleted before it started.
-func TestUnlimitedDataKeepsItsTotal(t *testing.T) {
-	c := newTestCluster(0)
-	c.monitor.SetData(3 << 30)
-	c.pass(time.Minute)
-	c.restart()
-	c.pass(time.Minute)
-	if total := c.state.History().Limits().Total; total < 3<<30 || c.monitor.Data() != 0 {
-		t.Errorf("the total is %d with %d bytes of data", total, c.monitor.Data())
-	}
-}
-
-// A change is kept for 48 hours. Wrong wall clocks do not matter while the leader keeps running.
+// A change is kept for a week. Wrong wall clocks do not matter while the leader keeps running.
 func TestHistoryAge(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	for name, tt := range map[string]struct {
@@ -151,7 +135,7 @@ func TestHistoryAge(t *testing.T) {
 	}
 }
 
-// Beyond ten minutes, a small store keeps the allowance plus the size of its data. A member that has just started does
+// Beyond ten minutes, a small store keeps the allowance plus a quarter of its data. A member that has just started does
 // not know which changes are recent, so it waits for ten minutes.
 func TestHistoryAllowance(t *testing.T) {
 	c := newTestCluster(64 << 20)
@@ -165,7 +149,7 @@ func TestHistoryAllowance(t *testing.T) {
 	}
 
 	c.pass(2 * time.Minute)
-	limit := testAllowance + c.state.Memory()
+	limit := testAllowance + c.state.Memory()/4
 	if got := c.state.History().Bytes(); got > limit || got < limit/2 {
 		t.Errorf("the history has %d bytes, and its limit is %d", got, limit)
 	}
@@ -192,37 +176,59 @@ func TestLargeDeleteOutlastsTheNight(t *testing.T) {
 		t.Error("the delete was dropped")
 	}
 
-	c.write(5, 1)
+	c.write(12, 1)
 	c.pass(recentAge + time.Minute)
 	if h := c.state.History(); c.has(deleted) || h.Bytes() > testAllowance+c.state.Memory() {
 		t.Errorf("the history still has %d bytes after later changes have used up the allowance", h.Bytes())
 	}
 }
 
-// A lack of disk space drops the history only if deletes are meant to free space.
+// Recent changes get no extra room once a client has compacted them. A few remain for the watches of the HTTP API.
+func TestCompactedChangesAreNotRecent(t *testing.T) {
+	c := newTestCluster(64 << 20)
+	c.leader.Allowance = 0
+	c.write(10, 4)
+	middle := c.put()
+	c.write(10, 4)
+	c.apply(kv.Command{Op: kv.OpCompact, Revision: middle})
+	c.pass(time.Minute)
+	if c.has(middle-1) || !c.has(middle) {
+		t.Errorf("the history begins after revision %d, want %d", c.state.History().Compacted(), middle-1)
+	}
+
+	c.apply(kv.Command{Op: kv.OpCompact, Revision: c.state.Revision()})
+	c.pass(time.Minute)
+	if size := c.state.History().Bytes(); size < space.MinHistory/2 || size > space.MinHistory*5/4 {
+		t.Errorf("the history has %d bytes", size)
+	}
+}
+
+// The disks' limit shortens the history, but never erases it. When the shortage ends, a large delete fits again.
 func TestHistoryWhileDisksAreLow(t *testing.T) {
 	c := newTestCluster(64 << 20)
 	first := c.put()
-	c.write(4, 16)
+	c.write(30, 40)
 	c.monitor.SetCluster(Cluster{Shortage: api.DiskLow})
-	c.apply(kv.Command{Op: kv.OpDelete, Key: "large/0"})
 	c.pass(time.Minute)
-	if !c.has(first) {
-		t.Error("the shortage alone has dropped the history")
+	if !c.has(first) || c.state.History().AtLimit() {
+		t.Error("the shortage alone has shortened the history")
 	}
 
-	c.apply(kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("large/")})
-	c.pass(time.Minute)
-	if size := c.state.History().Bytes(); size != 0 {
-		t.Errorf("the history still has %d bytes", size)
+	for _, limit := range []int64{20 << 20, 1 << 20} {
+		c.monitor.SetCluster(Cluster{MaxState: limit})
+		c.pass(time.Minute)
+		room := max(limit-c.state.Memory(), space.MinHistory)
+		if h := c.state.History(); h.Bytes() > room || h.Bytes() < room/3 || !h.AtLimit() {
+			t.Errorf("the history has %d bytes, and room for %d; at its limit: %v", h.Bytes(), room, h.AtLimit())
+		}
 	}
 
 	c.monitor.SetCluster(Cluster{})
-	c.write(4, 16)
 	c.pass(time.Minute)
 	deleted := c.apply(kv.Command{Op: kv.OpDeleteRange})
-	c.pass(time.Minute)
-	if !c.has(deleted) {
-		t.Error("a delete was dropped after the shortage had ended")
+	c.put()
+	c.pass(time.Hour)
+	if !c.has(deleted) || c.state.History().AtLimit() {
+		t.Error("the history is still limited after the shortage has ended")
 	}
 }

@@ -9,19 +9,24 @@ import (
 type Summary struct {
 	Revision, Compacted, Bytes  int64
 	Keys, Leases, StoredResults int
+	Memory, PeakMemory          int64 // see kv.State.Memory and kv.History.PeakData
 	History                     api.HistoryStatus
+	HistoryAtLimit              bool // see kv.History.AtLimit
 }
 
 func summarize(st *kv.State) Summary {
 	h := st.History()
 	return Summary{
-		Revision:      st.Revision(),
-		Compacted:     h.Compacted(),
-		History:       api.HistoryStatus{Since: h.FirstTime(), Bytes: h.Bytes()},
-		Bytes:         st.Bytes(),
-		Keys:          st.Len(),
-		Leases:        st.Leases(),
-		StoredResults: st.StoredResults(),
+		Revision:       st.Revision(),
+		Compacted:      h.Compacted(),
+		History:        api.HistoryStatus{Since: h.FirstTime(), Bytes: h.Bytes()},
+		HistoryAtLimit: h.AtLimit(),
+		Memory:         st.Memory(),
+		PeakMemory:     h.PeakData(),
+		Bytes:          st.Bytes(),
+		Keys:           st.Len(),
+		Leases:         st.Leases(),
+		StoredResults:  st.StoredResults(),
 	}
 }
 

@@ -57,8 +57,7 @@ type Schedule struct {
 	Summary func() replica.Summary                       // returns the size of the data
 	Write   func(ctx context.Context, w io.Writer) error // writes an export of one revision
 
-	Disk    Disk
-	Reserve int64 // see --disk-reserve
+	Disk Disk
 	// Limit returns a writer that fails before Disk is too full. It covers other file systems that share their free
 	// space with Disk.
 	Limit func(*os.File) io.Writer
@@ -66,10 +65,15 @@ type Schedule struct {
 	Log *zap.Logger
 
 	local    atomic.Bool // Dir is on Disk
-	writing  atomic.Bool // a backup is being written to Disk
 	status   wait.Value[api.BackupStatus]
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
 	failures atomic.Int64
+
+	// See space.go.
+	measured   []file                  // the backups that Usage has counted
+	unfinished atomic.Pointer[os.File] // the backup that is being written to Disk, if any
+	noRoom     atomic.Bool             // the next backup does not fit on Disk
+	shortened  atomic.Bool             // backups were deleted for lack of space, which is still scarce
 
 	// The result of the last check, which Run owns. verified is the newest complete backup; it is read again only when
 	// it or the secrets have changed. damaged has the names of newer ones that can be read, but are incomplete.
@@ -104,6 +108,7 @@ func (s *Schedule) Status() *api.BackupStatus {
 	status := s.status.Load()
 	status.Dir = s.Dir
 	status.Local = s.local.Load()
+	status.Shortened = s.shortened.Load()
 	status.Encrypted = len(s.Recipients) > 0
 	return &status
 }
@@ -146,7 +151,7 @@ func (s *Schedule) stagger(ctx context.Context) {
 
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
 func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Duration {
-	s.locate()
+	s.Locate()
 	inDir, err := listIfExists(ctx, s.Dir)
 	if ctx.Err() != nil { // the member is stopping
 		return interval
@@ -199,8 +204,9 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	return s.Every - time.Since(newest.Time)
 }
 
-// locate determines whether Dir is on the data's disk, which changes if a volume is mounted there.
-func (s *Schedule) locate() { s.local.Store(!InBucket(s.Dir) && s.Disk.Contains(s.Dir)) }
+// Locate determines whether Dir is on the data's disk. Until then, Usage counts only DefaultDir. Locate blocks
+// while Dir does not respond. Run repeats it, because a volume may be mounted at Dir later.
+func (s *Schedule) Locate() { s.local.Store(!InBucket(s.Dir) && s.Disk.Contains(s.Dir)) }
 
 // publish sets the results of Last and Status. newest is nil if this member has no complete backup.
 func (s *Schedule) publish(newest *file, inDir []file) {
@@ -380,12 +386,12 @@ func (s *Schedule) write(ctx context.Context, number int, secrets []secret.Secre
 	if err != nil {
 		return f, err
 	}
-	s.locate()
+	s.Locate()
 	out := s.Limit(temp)
-	if s.local.Load() || InBucket(s.Dir) {
-		out = &spaceWriter{ctx: ctx, schedule: s, out: out, left: s.leastBackupSize()}
-		s.writing.Store(true)
-		defer s.writing.Store(false)
+	if s.writesToDataDisk() {
+		out = roomWriter{s, out}
+		s.unfinished.Store(temp)
+		defer s.unfinished.Store(nil)
 	}
 
 	f.Time = time.Now()

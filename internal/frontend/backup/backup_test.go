@@ -62,7 +62,7 @@ func schedule(dir string) *Schedule {
 		CatchUp:  func(context.Context) error { return nil },
 		Summary:  func() replica.Summary { return replica.Summary{Keys: 1} },
 		Write:    export,
-		Disk:     &fakeDisk{size: 1 << 40},
+		Disk:     &fakeDisk{},
 		Limit:    func(f *os.File) io.Writer { return f },
 		Log:      zap.NewNop(),
 	}

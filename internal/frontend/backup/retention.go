@@ -86,7 +86,7 @@ func (s *Schedule) ownsDefaultDir() bool { return s.Disk.Contains(s.DefaultDir) 
 
 // usesDefaultDir reports whether Dir is DefaultDir, under any name.
 func (s *Schedule) usesDefaultDir() bool {
-	if !s.local.Load() { // MakeRoom must not wait for another disk
+	if !s.local.Load() { // Usage must not wait for another disk
 		return false
 	}
 	dir, err := os.Stat(s.Dir)

@@ -94,7 +94,7 @@ func TestFormerBackups(t *testing.T) {
 			s.DefaultDir = dirs["default"]
 			s.Replaces = func(uint64) bool { return c.replaced }
 			if !c.mount {
-				s.Disk = &fakeDisk{dirs: []string{dirs["default"]}, size: 1 << 40}
+				s.Disk = &fakeDisk{dirs: []string{dirs["default"]}}
 			}
 			write(t, dirs[c.in], c.file)
 			for _, want := range []bool{true, c.remainsAfterward} {

@@ -1,7 +1,6 @@
 package backup
 
-// This file keeps backups from making a member full, both while they are written and later, when the log and the
-// snapshots need their space.
+// This file keeps the backups on the data's disk within the room that package space gives them.
 
 import (
 	"context"
@@ -9,66 +8,81 @@ import (
 	"io"
 	"slices"
 
-	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/space"
 )
 
 // Disk is the file system of the data directory.
 type Disk interface {
-	FreeBytes() (int64, error)
 	// Contains reports whether a directory is on this file system, or would be if it were created.
 	Contains(dir string) bool
 }
 
-// snapshotBytesPerKey is an upper estimate of what a snapshot needs for a key, in addition to the key and its value.
-const snapshotBytesPerKey = 50
+var errNoRoom = fmt.Errorf("%w: a backup would take space that the log, snapshots and --disk-reserve need; "+
+	"free some space, or set --backup-dir to another disk", errs.DiskLow)
 
-// snapshotSpace returns the free space in which the member can write a snapshot while its log grows by one segment.
-func (s *Schedule) snapshotSpace() int64 {
-	data := s.Summary()
-	return data.Bytes + int64(data.Keys)*snapshotBytesPerKey + data.History.Bytes + wal.SegmentSizeBytes
+// Usage measures the backups on the data's disk that this member may delete. It may be called while Run is running.
+func (s *Schedule) Usage(ctx context.Context) space.Backups {
+	files, err := s.onDataDisk(ctx)
+	measureTask.Report(s.Log, err) // files that cannot be listed count as those of other programs
+	s.measured = files
+
+	usage := space.Backups{Default: s.usesDefaultDir() || !s.local.Load()}
+	if len(files) > 0 {
+		i := s.indexOfLatest(files)
+		usage.Older = totalBytes(files[:i])
+		usage.Latest = files[i].Bytes
+	}
+	if s.writesToDataDisk() {
+		data := s.Summary()
+		usage.Next = space.BackupSize(data.Keys, data.Bytes)
+	}
+	if info, err := s.unfinished.Load().Stat(); err == nil { // an error means that no file is open
+		usage.Unfinished = info.Size()
+	}
+	return usage
 }
 
-// wantedSpace returns the space that backups leave free. In it, a member can write or receive a snapshot without
-// rejecting writes.
-func (s *Schedule) wantedSpace() int64 { return s.Reserve + s.snapshotSpace() }
+// writesToDataDisk reports whether a new backup needs space on the data's disk, at least until it has been uploaded.
+func (s *Schedule) writesToDataDisk() bool { return s.local.Load() || InBucket(s.Dir) }
 
-// MakeRoom deletes the oldest backups on the data's disk if the member needs their space. The member calls it right
-// before each check of the free space, so that it never rejects writes because of backups. It may be called while Run
-// is running.
-//
-// It deletes backups only if doing so frees enough space for something that the member needs to do. If another program
-// has filled the disk, the member would otherwise lose its backups and still be full.
-func (s *Schedule) MakeRoom(ctx context.Context) { makeRoomTask.Report(s.Log, s.makeRoom(ctx)) }
+// indexOfLatest returns the position of the newest file that is known to be complete, or else that of the newest file.
+func (s *Schedule) indexOfLatest(files []file) int {
+	complete := s.Status().Latest.Name
+	if i := slices.IndexFunc(files, func(f file) bool { return f.Name == complete }); i >= 0 {
+		return i
+	}
+	return len(files) - 1
+}
 
-func (s *Schedule) makeRoom(ctx context.Context) error {
-	free, err := s.Disk.FreeBytes()
-	if err != nil {
-		return err
+// Follow deletes the backups that the plan has no room for, and remembers whether the next one fits. The plan must be
+// based on the latest call of Usage, by the same goroutine.
+func (s *Schedule) Follow(ctx context.Context, plan space.Plan) {
+	s.noRoom.Store(!plan.NextBackupFits)
+	if !plan.BackupsAtLimit {
+		s.shortened.Store(false)
 	}
-	needs := []int64{
-		s.wantedSpace(),
-		s.snapshotSpace(), // a snapshot may use the reserve
-		max(s.Reserve+s.Reserve/16+1, wal.SegmentSizeBytes), // writes are accepted; see quota.Monitor.SetDisk
-	}
-	if free >= slices.Max(needs) {
-		return nil
-	}
+	makeRoomTask.Report(s.Log, s.deleteOldest(ctx, plan.DeleteBackups))
+}
 
-	files, err := s.onDataDisk(ctx)
-	if err != nil {
-		return err
+// deleteOldest deletes the oldest of the measured backups until they add up to the missing bytes. It does not list them
+// again: if Run had deleted an old one in the meantime, the latest one could be deleted in its place.
+func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
+	for _, f := range s.measured {
+		if missing <= 0 {
+			break
+		}
+		if err := remove(ctx, f.Name); err != nil {
+			return err
+		}
+		s.shortened.Store(true)
+		s.Log.Warn("old backup deleted: disk space is low; to keep more, free some space or change --backup-dir",
+			zap.String("file", f.Name))
+		missing -= f.Bytes
 	}
-	if s.writing.Load() { // the new backup is about to fail, which frees its space
-		files = s.withoutLatest(files)
-	}
-	needs = slices.DeleteFunc(needs, func(need int64) bool { return need > free+totalBytes(files) })
-	if len(needs) == 0 {
-		return nil
-	}
-	return s.deleteOldest(ctx, files, slices.Max(needs)-free)
+	return nil
 }
 
 // onDataDisk returns the backups that this member may delete to free space for its data, oldest first.
@@ -83,12 +97,6 @@ func (s *Schedule) onDataDisk(ctx context.Context) ([]file, error) {
 	return s.deletable(ctx, inDir)
 }
 
-// withoutLatest omits the newest of the files, and the newest one that is known to be complete.
-func (s *Schedule) withoutLatest(files []file) []file {
-	complete := s.Status().Latest.Name
-	return filter(files, func(f file) bool { return f.Name != complete && f != files[len(files)-1] })
-}
-
 func totalBytes(files []file) (n int64) {
 	for _, f := range files {
 		n += f.Bytes
@@ -96,70 +104,15 @@ func totalBytes(files []file) (n int64) {
 	return n
 }
 
-// deleteOldest deletes files, in order, until they add up to the missing bytes.
-func (s *Schedule) deleteOldest(ctx context.Context, files []file, missing int64) error {
-	for _, f := range files {
-		if missing <= 0 {
-			break
-		}
-		if err := remove(ctx, f.Name); err != nil {
-			return err
-		}
-		s.Log.Warn("old backup deleted: disk space is low; to keep more, free some space or change --backup-dir",
-			zap.String("file", f.Name))
-		missing -= f.Bytes
-	}
-	return nil
-}
-
-// makeRoomForBackup deletes the oldest backups, except the latest, until n more bytes of a new one fit on the data's
-// disk. If that is not possible, it deletes nothing and returns errs.DiskLow.
-func (s *Schedule) makeRoomForBackup(ctx context.Context, n int64) error {
-	free, err := s.Disk.FreeBytes()
-	if err != nil {
-		return err
-	}
-	wanted := s.wantedSpace()
-	missing := wanted + n - free
-	if missing <= 0 {
-		return nil
-	}
-
-	files, err := s.onDataDisk(ctx)
-	if err != nil {
-		return err
-	}
-	files = s.withoutLatest(files)
-	if totalBytes(files) < missing {
-		return fmt.Errorf("%w: a backup would leave less than %d MiB for the log, snapshots and --disk-reserve; "+
-			"free some space, or set --backup-dir to another disk", errs.DiskLow, wanted>>20)
-	}
-	return s.deleteOldest(ctx, files, missing)
-}
-
-// lineBytes is the minimum space that a backup needs for a key, in addition to the key and its value.
-const lineBytes = 64
-
-// leastBackupSize returns a lower bound for the size of a backup. If even that does not fit, the backup fails at its
-// first write, before any older one is deleted for it.
-func (s *Schedule) leastBackupSize() int64 {
-	data := s.Summary()
-	return data.Bytes + int64(data.Keys)*lineBytes
-}
-
-// spaceWriter writes a backup to the data's disk. It makes room before each write, because the size of the backup is
-// not known in advance, and because other writers use the disk at the same time.
-type spaceWriter struct {
-	ctx      context.Context
+// roomWriter writes a backup to the data's disk, for as long as the plan has room for it.
+type roomWriter struct {
 	schedule *Schedule
 	out      io.Writer
-	left     int64 // at least this many bytes are still to be written
 }
 
-func (w *spaceWriter) Write(p []byte) (int, error) {
-	if err := w.schedule.makeRoomForBackup(w.ctx, max(w.left, int64(len(p)))); err != nil {
-		return 0, err
+func (w roomWriter) Write(p []byte) (int, error) {
+	if w.schedule.noRoom.Load() {
+		return 0, errNoRoom
 	}
-	w.left -= int64(len(p))
 	return w.out.Write(p)
 }

@@ -37,6 +37,12 @@ var pruneTask = logging.Task{
 	Hint:    "check that the member may delete files in --backup-dir",
 }
 
+var measureTask = logging.Task{
+	Name:    "backup measurement",
+	Message: "could not list the backups on the data's disk; they cannot be deleted when space is low",
+	Hint:    "check that --backup-dir is readable",
+}
+
 var makeRoomTask = logging.Task{
 	Name:    "backup deletion for space",
 	Message: "could not delete old backups to free disk space",

@@ -90,7 +90,7 @@ func requestLimits() []limitRow {
 		{"versions returned by `history=`", countText(maxHistory), "400"},
 		{
 			"history for `revision=`, `history=`, `from=` and undo",
-			fmt.Sprintf("%v hours, as far as [its memory](undo.md) permits (`--history-bytes`)", quota.MaxHistoryAge.Hours()),
+			fmt.Sprintf("%v days, as far as [its size](undo.md) permits (`--history-bytes`)", quota.MaxHistoryAge.Hours()/24),
 			"410; an undo uses a backup",
 		},
 		{"actions returned by `/v1/changes`", countText(maxHistory), "400"},

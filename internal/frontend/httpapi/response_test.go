@@ -32,7 +32,7 @@ func TestArchivedValues(t *testing.T) {
 	l := testLimits()
 	l.DefaultTimeout = time.Minute
 	h, b := newReferenceAPI(t, l)
-	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 256 << 20, Recent: 64 << 10}})
+	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 256 << 20, Block: 512 << 10, Recent: 64 << 10}})
 	for range versions {
 		b.do(put("k", strings.Repeat("v", size)))
 	}

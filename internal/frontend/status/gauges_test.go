@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
@@ -28,8 +29,9 @@ import (
 
 type fixedDisk struct{}
 
-func (fixedDisk) Sizes() (walBytes, snapBytes int64) { return 7000, 8000 }
-func (fixedDisk) FreeBytes() (int64, error)          { return 9000, nil }
+func (fixedDisk) Files() (space.Files, error) {
+	return space.Files{Log: 7000, Snapshot: 8000, Free: 9000}, nil
+}
 
 // stoppedLoop is a raft loop that does not respond.
 type stoppedLoop struct{}

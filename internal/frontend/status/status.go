@@ -25,6 +25,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
@@ -69,8 +70,7 @@ type Loop interface {
 
 // Disk reports the sizes of the data directory, in bytes.
 type Disk interface {
-	Sizes() (walBytes, snapBytes int64)
-	FreeBytes() (int64, error)
+	Files() (space.Files, error)
 }
 
 // PeerGetter decodes the JSON response to a GET request on a peer's port into response. It fails if the peer does
@@ -187,8 +187,11 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		role = api.RoleLearner
 	}
 	data := r.o.Data.Summary()
-	walBytes, snapshotBytes := r.o.Disk.Sizes()
-	diskFree, _ := r.o.Disk.FreeBytes() // zero if the system does not report it
+	if data.HistoryAtLimit {
+		_, data.History.ShortenedBy = r.o.Quota.MaxState()
+	}
+	files, _ := r.o.Disk.Files() // the space monitor reports the error
+	limits := r.o.Quota.StateLimits()
 	return api.Status{
 		ID:              r.o.Config.ID,
 		ClusterID:       fmt.Sprintf("%016x", members.ClusterID),
@@ -207,15 +210,17 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Keys:            int64(data.Keys),
 		History:         data.History,
 		Sizes: api.Sizes{
-			StateBytes:     data.Bytes,
-			DataBytes:      r.o.Quota.Data(),
-			MaxDataBytes:   r.o.Config.MaxDataBytes,
-			DataLimitBytes: r.o.Quota.MaxData(),
-			WALBytes:       walBytes,
-			SnapshotBytes:  snapshotBytes,
+			StateBytes:       data.Bytes,
+			DataBytes:        r.o.Quota.Data(),
+			MaxDataBytes:     r.o.Config.MaxDataBytes,
+			DataLimitBytes:   r.o.Quota.MaxData(),
+			WALBytes:         files.Log,
+			SnapshotBytes:    files.Snapshot + files.NextSnapshot,
+			DiskLimitBytes:   limits.Disk,
+			VolumeLimitBytes: limits.Volume,
 		},
 		MemoryBytes:    host.UsedMemory(),
-		DiskFreeBytes:  diskFree,
+		DiskFreeBytes:  files.Free,
 		SyncSeconds:    now.SyncTime.Seconds(),
 		LeaderPriority: r.o.Config.LeaderPriority,
 		Shortage:       r.o.Quota.Shortage(),

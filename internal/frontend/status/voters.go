@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/replication/consensus"
@@ -41,7 +42,7 @@ type report struct {
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
 //
-// While all voters have enough space, each polls only every routineSeconds. This delays no decision: each voter still
+// While all voters have enough space, each polls only every routineSeconds. This delays no rejection: each voter still
 // checks itself once a second. If it is out of space, it sends an immediate poll, which makes the others poll at once.
 func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
@@ -115,7 +116,11 @@ func (r *Reporter) answerPoll(query string, st api.Status) any {
 	return object{
 		"shortage": st.Shortage,
 		"peers":    peers,
-		"sizes":    object{"max_data_bytes": st.Sizes.MaxDataBytes},
+		"sizes": object{
+			"max_data_bytes":     st.Sizes.MaxDataBytes,
+			"disk_limit_bytes":   st.Sizes.DiskLimitBytes,
+			"volume_limit_bytes": st.Sizes.VolumeLimitBytes,
+		},
 	}
 }
 
@@ -162,9 +167,8 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	var all []api.Shortage
 	othersWithSpace := 0
 	for id, voter := range known {
-		reachesLeader := func(p api.Peer) bool { return p.ID == id && p.Active }
-		if time.Since(voter.at) > silenceLimit && !slices.ContainsFunc(known[r.Leader()].Peers, reachesLeader) {
-			continue // the voter is down, not just unreachable from this member
+		if r.isDown(id, known) {
+			continue
 		}
 		all = append(all, voter.Shortage)
 		if id != r.o.Config.ID && voter.Shortage == api.NoShortage {
@@ -173,7 +177,7 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	}
 	slices.SortFunc(all, quota.CompareShortages)
 	majority := len(known)/2 + 1
-	cluster := quota.Cluster{OthersHaveSpace: othersWithSpace >= majority}
+	cluster := quota.Cluster{OthersHaveSpace: othersWithSpace >= majority, MaxState: r.maxState(known)}
 	if len(all) >= majority {
 		cluster.Shortage = all[majority-1]
 	}
@@ -184,4 +188,26 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	} else {
 		r.fullPolls.Store(0)
 	}
+}
+
+// isDown reports whether a voter is down, and not just unreachable from this member.
+func (r *Reporter) isDown(id uint64, known map[uint64]report) bool {
+	reachesLeader := func(p api.Peer) bool { return p.ID == id && p.Active }
+	return time.Since(known[id].at) > silenceLimit && !slices.ContainsFunc(known[r.Leader()].Peers, reachesLeader)
+}
+
+// maxState returns how much data and history the voters' disks have room for, in bytes.
+func (r *Reporter) maxState(known map[uint64]report) int64 {
+	var all []space.StateLimits
+	for id, voter := range known {
+		limits := space.StateLimits{Disk: voter.Sizes.DiskLimitBytes, Volume: voter.Sizes.VolumeLimitBytes}
+		switch {
+		case r.isDown(id, known):
+			limits.Disk = 0 // it cannot be part of a majority
+		case limits.Volume == 0:
+			limits.Disk = space.Unlimited // it has not reported its space yet
+		}
+		all = append(all, limits)
+	}
+	return space.ClusterLimit(all)
 }

@@ -158,3 +158,26 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 		})
 	}
 }
+
+// A crowded disk limits the history only while the majority needs that member. A small volume always does.
+func TestVotersShareTheirDiskLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		peers := map[uint64]*api.Status{
+			2: {Sizes: api.Sizes{DiskLimitBytes: 100, VolumeLimitBytes: 700}},
+			3: {Sizes: api.Sizes{DiskLimitBytes: 800, VolumeLimitBytes: 900}},
+		}
+		stopsAt := time.Now().Add(time.Minute)
+		r := newReporter([]membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}, func(id uint64) *api.Status {
+			if id == 3 && time.Now().After(stopsAt) {
+				return nil
+			}
+			return peers[id]
+		})
+		for _, want := range []int64{700, 100} {
+			monitorVoters(r, 55*time.Second)
+			if got, _ := r.o.Quota.MaxState(); got != want {
+				t.Errorf("the limit is %d, want %d", got, want)
+			}
+		}
+	})
+}

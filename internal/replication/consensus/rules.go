@@ -217,7 +217,7 @@ func (r *Rules) Attach(node *raft.RawNode) { r.node = node }
 func (r *Rules) restoreLog(disk *storage.Loaded) error {
 	r.memLog = &MemLog{
 		MemoryStorage:   raft.NewMemoryStorage(),
-		maxHeld:         min(maxLogForSnapshot, r.Config.MaxReplay()),
+		maxHeld:         min(maxLogForSnapshot, r.Config.Memory.MaxLog()),
 		members:         func() *membership.Table { return r.status.Members },
 		requestSnapshot: r.wantSnapshot,
 	}

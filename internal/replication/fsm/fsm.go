@@ -98,7 +98,6 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 	f.StartPurge = f.Purge
 	f.Data.MaxClockAhead = leaseclock.MaxAhead(o.Config.TickInterval)
 	f.publish()
-	f.since.data = f.Quota.DataAndHistory()
 	disk.State.BeforeDrop(f.keepChanges)
 	return f
 }

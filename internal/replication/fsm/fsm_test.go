@@ -212,7 +212,7 @@ func (d *snapshotDisk) Purge(uint64) error { return nil }
 func TestOldDataIsFreedFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := newTestFSM()
-		f.Quota.MaxHeap, f.Data.PastReads = 1, make(chan struct{}, 1)
+		f.Quota.Memory, f.Data.PastReads = 2, make(chan struct{}, 1)
 		runtime.GC()
 		runtime.GC()                                // empties the pools
 		f.Quota.SetData(32<<20 + 2*host.LiveHeap()) // earlier tests may have left data on the heap

@@ -49,15 +49,15 @@ const changeBytes = 512
 // snapshotDue reports whether to write a snapshot. One is due when the log outweighs the last snapshot, either by its
 // size or by its number of changes. So the log takes about as long to replay as the snapshot takes to load.
 //
-// A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk is nearly full, a
-// snapshot is also due when data and history have become much smaller, because it frees space.
+// A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk has no room for
+// it, quota.DiskPlanner requests a snapshot.
 func (f *FSM) snapshotDue() bool {
 	logWeight := max(f.since.bytes, f.since.changes*changeBytes)
 	slowReplay := logWeight >= max(f.Config.SnapshotBytes, f.snapshotted)
-	exceedsMemory := f.since.bytes >= f.Config.MaxReplay()
+	exceedsMemory := f.since.bytes >= f.Config.Memory.MaxLog()
 	manyEntries := f.Config.SnapshotEntries > 0 && f.since.entries >= f.Config.SnapshotEntries
-	freesSpace := f.Quota.DiskLow() && f.Quota.DataAndHistory() < f.since.data/2
-	return f.postponed || slowReplay || exceedsMemory || manyEntries || freesSpace
+	hasRoom := len(f.unconfirmed) == 0 // the disk is sized for two snapshots
+	return f.postponed || manyEntries || hasRoom && (slowReplay || exceedsMemory)
 }
 
 // sinceSnapshot describes the log that has been applied since the last snapshot. A restart would replay it.
@@ -65,7 +65,6 @@ type sinceSnapshot struct {
 	entries uint64
 	bytes   int64 // size of the entries; each counts as at least one change
 	changes int64 // sum of kv.Command.Changes
-	data    int64 // memory that the data and the history used at the time of the snapshot
 }
 
 // Snapshot starts to write the current data to a file, unless another snapshot is being written.
@@ -87,7 +86,7 @@ func (f *FSM) Snapshot() {
 	f.writing = true
 	f.needed = f.checker.Needed()
 	f.postponed = false
-	f.since = sinceSnapshot{data: state.Memory() + state.History().Bytes()}
+	f.since = sinceSnapshot{}
 	f.StartWriter(h, state)
 }
 
@@ -175,7 +174,7 @@ func (f *FSM) SnapshotEnded(s Snapshot) {
 }
 
 // restore replaces the data with that of an installed snapshot. The old data is freed first, because a member may use
-// half of its memory for data. Nothing is lost if loading fails: the file was verified when it was received, and the
+// half of its memory for it. Nothing is lost if loading fails: the file was verified when it was received, and the
 // log already starts after it, so the member could not continue with the old data anyway.
 func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	old := f.Data.History()
@@ -199,7 +198,7 @@ func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	f.members = got.Members
 	f.term = got.Term
 	f.loaded = h.Index
-	f.since = sinceSnapshot{data: state.Memory() + state.History().Bytes()}
+	f.since = sinceSnapshot{}
 	f.snapshotted = state.SnapshotBytes()
 	f.Proposals.SnapshotLoaded()
 	f.resetConsistency(h.Index)

@@ -18,13 +18,14 @@ const (
 	noInodesGrace = time.Second
 )
 
-// FreeBytes returns the number of bytes that this process can still write to the file system. It
-// returns 0 if inodes have been missing for longer than noInodesGrace.
-func (s *Store) FreeBytes() (int64, error) {
+// statFileSystem returns the size of the file system in bytes, and how many this process can still write. None are free
+// if inodes have been missing for longer than noInodesGrace.
+func (s *Store) statFileSystem() (size, free int64, err error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(s.Dir, &st); err != nil {
-		return 0, err
+		return 0, 0, err
 	}
+	size = int64(st.Blocks) * int64(st.Bsize)
 	hasInodes := st.Files == 0 || st.Ffree >= minFreeInodes // some file systems do not count inodes
 	if hasInodes {
 		s.noInodesSince.Store(0)
@@ -32,10 +33,10 @@ func (s *Store) FreeBytes() (int64, error) {
 		now := time.Now().UnixNano()
 		justRanOut := s.noInodesSince.CompareAndSwap(0, now)
 		if !justRanOut && now-s.noInodesSince.Load() > int64(noInodesGrace) {
-			return 0, nil
+			return size, 0, nil
 		}
 	}
-	return int64(st.Bavail) * int64(st.Bsize), nil
+	return size, int64(st.Bavail) * int64(st.Bsize), nil
 }
 
 // Contains reports whether dir is on the file system of the data directory, or would be if it were created.

@@ -7,7 +7,7 @@ import (
 
 // Members do not run on Windows, but the client commands need the rest of this package.
 
-func (*Store) FreeBytes() (int64, error) { return 0, errors.ErrUnsupported }
+func (*Store) statFileSystem() (size, free int64, err error) { return 0, 0, errors.ErrUnsupported }
 
 func (*Store) Contains(string) bool { return false }
 

@@ -33,6 +33,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/recovery"
 )
@@ -369,19 +370,38 @@ func (s *Store) beginFileWork() (done func(), err error) {
 	return s.mu.fileWork.Done, nil
 }
 
-// Sizes returns the total sizes in bytes of the log segments, including preallocated space, and
-// of the snapshots.
-func (s *Store) Sizes() (walBytes, snapBytes int64) {
-	sum := func(dir string) (n int64) {
-		names, _ := os.ReadDir(dir) // the sizes are only for the status
-		for _, e := range names {
-			if info, err := e.Info(); err == nil {
-				n += info.Size()
-			}
-		}
-		return n
+// Files measures the file system, the log including its preallocated space, and the snapshots.
+func (s *Store) Files() (files space.Files, err error) {
+	for _, info := range statAll(s.LogDir()) {
+		files.Log += info.Size()
 	}
-	return sum(s.LogDir()), sum(s.SnapshotDir())
+	for _, info := range statAll(s.SnapshotDir()) {
+		if files.Snapshot == 0 && strings.HasSuffix(info.Name(), ".snap.db") { // the oldest one
+			files.Snapshot = info.Size()
+		} else {
+			files.NextSnapshot += info.Size()
+		}
+	}
+	files.Size, files.Free, err = s.statFileSystem()
+	return files, err
+}
+
+// FreeBytes returns the number of bytes that this process can still write to the file system.
+func (s *Store) FreeBytes() (int64, error) {
+	_, free, err := s.statFileSystem()
+	return free, err
+}
+
+// statAll describes the files in dir, sorted by name. It omits what it cannot read, because the files and the directory
+// may be replaced at any time.
+func statAll(dir string) (infos []fs.FileInfo) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil {
+			infos = append(infos, info)
+		}
+	}
+	return infos
 }
 
 // Interrupt makes all writes of snapshot files fail with errs.Stopping, including those in progress, so that a member

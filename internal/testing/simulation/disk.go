@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/recovery"
@@ -467,8 +468,11 @@ func (d *Disk) copy() *Disk {
 	return c
 }
 
-// Sizes is only used for status reports.
-func (d *Disk) Sizes() (walBytes, snapBytes int64) { return 0, 0 }
+// Files is only used for status reports.
+func (d *Disk) Files() (space.Files, error) {
+	free, err := d.FreeBytes()
+	return space.Files{Free: free}, err
+}
 
 // spoil flips a bit in each of the given snapshots.
 func (d *Disk) spoil(r *engine.Rand, which []uint64) {

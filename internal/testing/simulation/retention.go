@@ -15,7 +15,7 @@ import (
 // the events when they first occur, and compares what the members have retained with this record.
 
 // historyLimits move most events to the archive, which then has many blocks, but they never drop any.
-var historyLimits = kv.HistoryLimits{Total: 1 << 40, Recent: 600}
+var historyLimits = kv.HistoryLimits{Total: 1 << 40, Block: 4800, Recent: 600}
 
 // shorten keeps proposing commands that move events to the archive or drop them.
 func (h *history) shorten() {
