@@ -6,7 +6,7 @@ COUNT    ?= 50
 BENCH    ?= .
 DURATION ?= 10m
 SEED     ?= 0
-MEMORY   ?= 256
+MEMORY   ?= 512
 SUITE    ?=
 DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
@@ -50,7 +50,7 @@ chaos: ## break the network and the processes of a cluster for DURATION (10m), a
 soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resumes the run in DIR
 	go test -v -count=1 -timeout 0 -tags long -run '^TestSoak$$' ./tests/stress -soak.dir '$(abspath $(DIR))' -soak.duration $(DURATION) -chaos.seed $(SEED)
 
-in-use: ## run applications and maintenance on a full cluster for DURATION (10m), as root; MEMORY (256) MiB per member
+in-use: ## run applications and maintenance on a full cluster for DURATION (10m), as root; MEMORY (512) MiB per member
 	go test -v -count=1 -timeout 0 -tags long -run '^TestClusterInUse$$' ./tests/stress -inuse.duration $(DURATION) -inuse.memory $(MEMORY)
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call

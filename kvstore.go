@@ -424,7 +424,7 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 		limits := frontend.Limits{MaxHeap: s.quota.Memory.MaxHeap(), AbortLog: s.log}
 		ctx, pin := frontend.PinBackup(ctx, s, &limits, func() {}) // a write to a file cannot be interrupted
 		defer pin.Release()
-		return httpapi.WriteExport(ctx, w, v, s.cfg.AlwaysAuthenticates())
+		return httpapi.WriteExport(ctx, w, v.WithoutHistory(), s.cfg.AlwaysAuthenticates())
 	})
 }
 

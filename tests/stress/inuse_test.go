@@ -23,7 +23,7 @@ import (
 
 var (
 	inUseDuration = flag.Duration("inuse.duration", time.Minute, "TestClusterInUse: how long the applications run")
-	inUseMemory   = flag.Int64("inuse.memory", 256, "TestClusterInUse: the memory of each member, in `MiB`")
+	inUseMemory   = flag.Int64("inuse.memory", 512, "TestClusterInUse: the memory of each member, in `MiB`")
 	inUseFill     = flag.Int64("inuse.fill", 98, "TestClusterInUse: the data, in `percent` of the sizing guide's limit")
 )
 

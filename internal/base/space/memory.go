@@ -13,11 +13,11 @@ const Unlimited = 1 << 60
 // MinHistory is the size of the history that no shortage takes away, because watches need the latest changes.
 const MinHistory = 4 << 20
 
-// Memory is the memory that a member may use. Zero means that it is unknown. It is divided into fixed shares:
+// Memory is the memory that a member may use. Zero means that it is unknown. It is divided into these shares:
 //
 //	40%    the data (MaxData)
 //	10%    the history, which can also use what the data leaves free (MaxState)
-//	12.5%  log entries for followers that are catching up, or for the replay after a start (MaxLog)
+//	12.5%  overhead, such as log entries, connections and watches; if it needs more, the history gets less
 //	12.5%  requests, and old values that snapshots and backups hold while they are written (up to MaxHeap)
 //	25%    garbage, and the kernel
 type Memory int64
@@ -26,14 +26,15 @@ type Memory int64
 func (m Memory) MaxData() int64 { return int64(m) * 2 / 5 }
 
 // MaxState returns the limit for the data and the history together. maxData is the limit for the data, or 0 if there is
-// none. The result is always above maxData, so that a delete of all keys fits in the history.
-func (m Memory) MaxState(maxData int64) int64 {
+// none. overhead is what else is permanently in the heap. The result is always above maxData, so that a delete of all
+// keys fits in the history.
+func (m Memory) MaxState(maxData, overhead int64) int64 {
 	if maxData == 0 || maxData > Unlimited/2 {
 		return Unlimited
 	}
 	limit := maxData + maxData/4
 	if m > 0 {
-		limit = min(limit, int64(m)/2)
+		limit = min(limit, int64(m)/2, roundLimit(int64(m)*5/8-overhead))
 	}
 	return max(limit, maxData+2*MinHistory)
 }

@@ -18,7 +18,7 @@ func TestSegment(t *testing.T) {
 // Data, history and log leave an eighth of the memory for requests, even if all three are at their limits.
 func TestMemoryAddsUp(t *testing.T) {
 	for m := Memory(128 * mib); m <= 1<<40; m *= 2 {
-		if left := m.MaxHeap() - m.MaxState(m.MaxData()) - m.MaxLog(); left < int64(m)/8 {
+		if left := m.MaxHeap() - m.MaxState(m.MaxData(), 0) - m.MaxLog(); left < int64(m)/8 {
 			t.Errorf("%d MiB of memory leave %d MiB for requests", m/mib, left/mib)
 		}
 	}
@@ -46,7 +46,7 @@ func numberIn(t *testing.T, file, pattern string) float64 {
 func TestDocumentsAgree(t *testing.T) {
 	const guide, chart, gib = "docs/operations.md", "deploy/helm/values.yaml", 1 << 30
 	diskFor := func(m Memory) float64 {
-		return float64(Reserve(256*mib).DiskFor(m.MaxState(m.MaxData())) + 2*BackupSize(0, m.MaxData()))
+		return float64(Reserve(256*mib).DiskFor(m.MaxState(m.MaxData(), 0)) + 2*BackupSize(0, m.MaxData()))
 	}
 
 	for _, m := range []Memory{320 * mib, 5 * gib, 100 * gib} {

@@ -46,7 +46,7 @@ func New(s *kv.State, authRequired bool, stop func() error) (*File, error) {
 		return nil, err
 	}
 
-	f := &File{start: v, stop: stop, authRequired: authRequired || s.NeedsToken()}
+	f := &File{start: v.WithLaterHistory(), stop: stop, authRequired: authRequired || s.NeedsToken()}
 	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
 		f.order = append(f.order, change{e.ModRevision, e.Key})
 		return true

@@ -118,10 +118,19 @@ func (v *View) Prepare(stop func() error) error {
 func (v *View) Rebuilt(n int) int64 { return int64(min(v.rebuilt.total, n*v.rebuilt.largest)) }
 
 // WithoutHistory returns a copy of a prepared view that does not keep the history in memory. Its State must not be
-// used.
-func (v *View) WithoutHistory() *View {
+// changed, or asked for its history.
+func (v *View) WithoutHistory() *View { return v.withHistory(history{}) }
+
+// WithLaterHistory is like WithoutHistory, but the events after the view's revision can still be read.
+func (v *View) WithLaterHistory() *View {
+	h := v.state.history
+	h.archive.drop(v.revision)
+	return v.withHistory(h)
+}
+
+func (v *View) withHistory(h history) *View {
 	state := *v.state
-	state.history = history{}
+	state.history = h
 	detached := *v
 	detached.state = &state
 	return &detached

@@ -34,13 +34,14 @@ type Monitor struct {
 	DiskReserve int64 // disk space that must stay free
 	Memory      space.Memory
 
-	maxData atomic.Int64 // memory limit for the data; zero means no limit
-	data    atomic.Int64 // memory used by the data (kv.State.Memory)
-	history atomic.Int64 // memory used by the history (kv.History.Bytes)
-	heap    atomic.Int64 // live heap
-	free    atomic.Int64 // free disk space
-	disk    wait.Value[api.Shortage]
-	cluster wait.Value[Cluster]
+	maxData  atomic.Int64 // memory limit for the data; zero means no limit
+	data     atomic.Int64 // memory used by the data (kv.State.Memory)
+	history  atomic.Int64 // memory used by the history (kv.History.Bytes)
+	heap     atomic.Int64 // live heap
+	overhead atomic.Int64 // see overheadMeter
+	free     atomic.Int64 // free disk space
+	disk     wait.Value[api.Shortage]
+	cluster  wait.Value[Cluster]
 
 	stateLimits wait.Value[space.StateLimits] // set by DiskPlanner
 
@@ -191,7 +192,7 @@ func (m *Monitor) StateLimits() space.StateLimits { return m.stateLimits.Load() 
 // MaxState returns the cluster's limit for data and history together, and the resource that determines it: api.MemoryLow
 // or api.DiskLow.
 func (m *Monitor) MaxState() (int64, api.Shortage) {
-	memory := m.Memory.MaxState(m.MaxData())
+	memory := m.Memory.MaxState(m.MaxData(), m.overhead.Load())
 	if disk := m.cluster.Load().MaxState; exceeds(memory, disk) {
 		return disk, api.DiskLow
 	}
@@ -232,6 +233,7 @@ const (
 // space.
 func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *zap.Logger) {
 	var collected time.Time
+	var meter overheadMeter
 	memoryWasLow := false
 	pause := lookEvery
 	for {
@@ -248,6 +250,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 			collected = time.Now()
 			pause = min(2*pause, collectEvery)
 		}
+		m.overhead.Store(meter.add(time.Now(), m.heap.Load(), m.data.Load()+m.history.Load()))
 
 		if low := m.MemoryLow(); low != memoryWasLow {
 			memoryWasLow = low

@@ -74,6 +74,7 @@ func (c *Call) export() error {
 		c.pin = pin
 
 		c.exportHeaders(v)
+		v = v.WithoutHistory() // otherwise, the changes that the store drops in the meantime would stay in memory
 		if c.opt.isOn(optTokens) {
 			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) { p.buf = p.spill(append(p.buf, line...)) })
 		}

@@ -12,8 +12,9 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// ObjectBytes is the size of an object's value. Values are random, so the store cannot compress them.
-const ObjectBytes = 64_000
+// ObjectBytes is the size of an object's value. Values are random, so the store cannot compress them. With a
+// power of two, Go's allocator wastes the most memory.
+const ObjectBytes = 64 << 10
 
 // updater overwrites its share of the objects in turn.
 type updater struct {
