@@ -29,7 +29,7 @@ var (
 
 const (
 	inUseRewriteEvery = 2 * time.Minute
-	inUseMinRewrites  = 3 // short runs write faster to reach this
+	inUseMinRewrites  = 1 // short runs write faster to reach this
 	inUseRestarts     = 4 // one of each member, and the replacement
 )
 

@@ -102,34 +102,20 @@ func UsedMemory() int64 {
 	return int64(obtained - returned)
 }
 
-// confirmed holds the result of the latest collection that LiveHeapExceeds has forced.
-var confirmed struct {
-	sync.Mutex
-	liveHeap int64
-}
-
-// LiveHeapExceeds reports whether the live heap is above limit bytes. LiveHeap includes everything that was allocated
-// during the last collection, which can be a lot on a busy machine, so a second collection must confirm a high value.
-// Callers wait for that collection, and share its result until the next one.
-func LiveHeapExceeds(limit int64) bool {
-	confirmed.Lock()
-	defer confirmed.Unlock()
-	live := LiveHeap()
-	if live > limit && live != confirmed.liveHeap {
-		runtime.GC()
-		live = LiveHeap()
-		confirmed.liveHeap = live
-	}
-	return live > limit
-}
-
 // LiveHeap returns how many bytes were alive after the last collection, including stacks and globals. Go's GC
 // percentage refers to this value.
-func LiveHeap() int64 {
-	samples := []metrics.Sample{
-		{Name: "/gc/heap/live:bytes"},
-		{Name: "/gc/scan/stack:bytes"},
-		{Name: "/gc/scan/globals:bytes"},
+func LiveHeap() int64 { return sumOf("/gc/heap/live:bytes", stacks, globals) }
+
+const (
+	stacks  = "/gc/scan/stack:bytes"
+	globals = "/gc/scan/globals:bytes"
+)
+
+// sumOf returns the sum of some of the runtime's metrics.
+func sumOf(names ...string) int64 {
+	samples := make([]metrics.Sample, len(names))
+	for i, name := range names {
+		samples[i].Name = name
 	}
 	metrics.Read(samples)
 	var sum uint64
@@ -137,4 +123,40 @@ func LiveHeap() int64 {
 		sum += s.Value.Uint64()
 	}
 	return int64(sum)
+}
+
+// MeasureHeap runs a garbage collection, and returns how many bytes were alive at its start. LiveHeap can be much higher,
+// because it includes everything that was allocated during the collection.
+func MeasureHeap() int64 {
+	const cycles = "/gc/cycles/total:gc-cycles"
+	for range 3 {
+		before := sumOf(cycles)
+		allocated := sumOf("/gc/heap/allocs:bytes", stacks, globals)
+		runtime.GC()
+		freed := sumOf("/gc/heap/frees:bytes")
+		if sumOf(cycles) == before+1 { // a second collection would also have freed later allocations
+			return allocated - freed
+		}
+	}
+	return LiveHeap()
+}
+
+// measured is the latest result of MeasureHeap in LiveHeapExceeds.
+var measured struct {
+	sync.Mutex
+	heap     int64
+	liveHeap int64 // the result of LiveHeap at that time, which changes at the next collection
+}
+
+// LiveHeapExceeds reports whether the live heap is above limit bytes. If LiveHeap is, MeasureHeap must confirm it.
+// Callers wait for that collection, and share its result until the next one.
+func LiveHeapExceeds(limit int64) bool {
+	measured.Lock()
+	defer measured.Unlock()
+	live := LiveHeap()
+	if live > limit && live != measured.liveHeap {
+		measured.heap = MeasureHeap()
+		measured.liveHeap = LiveHeap()
+	}
+	return live > limit && measured.heap > limit
 }

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"runtime"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -63,4 +64,15 @@ func TestTunerRuns(t *testing.T) {
 		}
 		cancel()
 	})
+}
+
+func TestMeasureHeap(t *testing.T) {
+	const size = 32 << 20
+	before := MeasureHeap()
+	held := make([]byte, size)
+	during := MeasureHeap()
+	runtime.KeepAlive(held)
+	if after := MeasureHeap(); during-before < size*9/10 || during-after < size*9/10 || after <= 0 {
+		t.Errorf("%d bytes before an allocation of %d, %d during, and %d after", before, size, during, after)
+	}
 }

@@ -17,8 +17,8 @@ const MinHistory = 4 << 20
 //
 //	40%    the data (MaxData)
 //	10%    the history, which can also use what the data leaves free (MaxState)
-//	12.5%  overhead, such as log entries, connections and watches; if it needs more, the history gets less
-//	12.5%  requests, and old values that snapshots and backups hold while they are written (up to MaxHeap)
+//	10%    overhead, such as log entries, connections and watches; if it needs more, the history gets less
+//	15%    requests, and old values that snapshots and backups hold while they are written (up to MaxHeap)
 //	25%    garbage, and the kernel
 type Memory int64
 
@@ -34,7 +34,7 @@ func (m Memory) MaxState(maxData, overhead int64) int64 {
 	}
 	limit := maxData + maxData/4
 	if m > 0 {
-		limit = min(limit, int64(m)/2, roundLimit(int64(m)*5/8-overhead))
+		limit = min(limit, int64(m)/2, roundLimit(int64(m)*3/5-overhead))
 	}
 	return max(limit, maxData+2*MinHistory)
 }

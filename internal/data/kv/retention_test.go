@@ -286,3 +286,25 @@ func heapInUse() int64 {
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
 }
+
+// heapAtEnd measures the heap once, when nearly all of a snapshot has been written.
+type heapAtEnd struct{ left, heap int64 }
+
+func (w *heapAtEnd) Write(p []byte) (int, error) {
+	w.left -= int64(len(p))
+	if w.left < 200_000 && w.heap == 0 {
+		w.heap = heapInUse()
+	}
+	return len(p), nil
+}
+
+// A snapshot does not keep the archive in memory after writing it.
+func TestSnapshotReleasesArchive(t *testing.T) {
+	empty := heapInUse()
+	s := filledState(limitHistory(unlimited, 20_000), 1000, 3000)
+	data := s.Memory()
+	w := heapAtEnd{left: s.SnapshotBytes()}
+	if err := WriteSnapshot(&w, nil, s); err != nil || w.heap == 0 || w.heap-empty > 2*data {
+		t.Errorf("%d bytes are in use, with %d bytes of data: %v", w.heap-empty, data, err)
+	}
+}

@@ -151,8 +151,9 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 	out.writePart(partHeader, header)
 	out.writeChecksum()
 
+	want := s.Hash() // s must not be used after writeState, which releases its archive
 	hash := digest(out.writeState(s))
-	if out.err == nil && uint64(hash) != s.Hash() {
+	if out.err == nil && uint64(hash) != want {
 		return fmt.Errorf("kv: write snapshot: %w", ErrBroken)
 	}
 	out.encode(partHash, hash.code)
@@ -184,6 +185,9 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 		seen.leases.sum += w.encode(partLease, l.code)
 	}
 	seen.history.archive = archive{sum: w.writeArchive(s)}
+
+	// The entries take most of the time. Meanwhile, the store drops old blocks, which must not stay in memory because of s.
+	s = &seen
 	s.items.Scan(func(r record) bool {
 		w.writePart(partEntry, r.bytes())
 		seen.sum += r.hash()

@@ -44,7 +44,7 @@ func TestOnlyLastingOverheadCounts(t *testing.T) {
 func TestOverheadShortensHistory(t *testing.T) {
 	m := Monitor{Memory: 1280 << 20}
 	m.SetMaxData(m.Memory.MaxData())
-	for overhead, want := range map[int64]int64{0: 640, 160: 640, 224: 576, 900: 520} {
+	for overhead, want := range map[int64]int64{0: 640, 128: 640, 192: 576, 900: 520} {
 		m.overhead.Store(overhead << 20)
 		if got, _ := m.MaxState(); got != want<<20 {
 			t.Errorf("with an overhead of %d MiB, the limit is %d MiB, want %d", overhead, got>>20, want)

@@ -239,16 +239,16 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	for {
 		m.CheckDisk(free, log)
 
-		// The live heap includes what was allocated during the last collection, and what aborted requests held then. So
-		// writes are rejected only if another collection confirms it.
+		// LiveHeap can be too high, so writes are rejected only if MeasureHeap confirms it.
 		if heap := host.LiveHeap(); !exceeds(heap, m.Memory.MaxHeap()) {
 			m.heap.Store(heap)
-			pause = lookEvery
 		} else if time.Since(collected) >= pause {
-			runtime.GC()
-			m.heap.Store(host.LiveHeap())
+			m.heap.Store(host.MeasureHeap())
 			collected = time.Now()
 			pause = min(2*pause, collectEvery)
+		}
+		if !exceeds(m.heap.Load(), m.Memory.MaxHeap()) {
+			pause = lookEvery
 		}
 		m.overhead.Store(meter.add(time.Now(), m.heap.Load(), m.data.Load()+m.history.Load()))
 

@@ -121,9 +121,10 @@ func (f *FSM) Scrub(ctx context.Context) {
 	for wait.Sleep(ctx, pause) == nil {
 		start := time.Now()
 		state := f.Data.Clone()
+		index := state.Applied()
 		err := kv.WriteSnapshot(discardUntilDone{ctx}, nil, state)
 		if err != nil && ctx.Err() == nil {
-			f.reportBroken(Snapshot{Header: storage.SnapshotHeader{Index: state.Applied()}, Err: err})
+			f.reportBroken(Snapshot{Header: storage.SnapshotHeader{Index: index}, Err: err})
 		}
 		pause = max(scrubPause, scrubRatio*time.Since(start))
 	}
