@@ -569,8 +569,8 @@ func TestRenewalsInOneCall(t *testing.T) {
 	})
 }
 
-// Each lease of a batch is extended. Renew also waits for a renewal that turns out to need the log only after the leader
-// has responded.
+// Each lease of a batch is extended. Renew also waits for a renewal that turns out to need the log only after the
+// leader has responded.
 func TestBatchExtendsEachLease(t *testing.T) {
 	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n := c.leader()

@@ -23,7 +23,7 @@ import (
 
 // These tests start a member as main does, and check that its limits for memory and disk take effect.
 
-// soleMember is a running server in virtual time, whose files share a pretended capacity.
+// soleMember is a running server in virtual time, whose files share a simulated disk capacity.
 type soleMember struct {
 	*server
 	t        *testing.T
@@ -66,7 +66,7 @@ func (m *soleMember) backupFiles() []api.Backup {
 
 func (m *soleMember) status() api.Status { return m.store.Status(m.t.Context()) }
 
-// write writes a number of MiB of random values to a number of keys, and returns the first error.
+// write spreads the given amount of random data, in MiB, over the given number of keys, and returns the first error.
 func (m *soleMember) write(mebibytes, keys int) error {
 	for i := range 2 * mebibytes {
 		value := make([]byte, 512<<10)

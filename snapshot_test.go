@@ -170,7 +170,7 @@ func TestPurge(t *testing.T) {
 		n = c.start(1)
 		c.leader().mustGet("last", "x")
 		if got := n.stateHash(); got != want {
-			t.Error("the snapshot leads to other data")
+			t.Error("loading the snapshot yields different data")
 		}
 	})
 }

@@ -141,8 +141,8 @@ type Sizes struct {
 	WALBytes       int64 `json:"wal_bytes"`                  // log files on disk
 	SnapshotBytes  int64 `json:"snapshot_bytes"`             // snapshot files on disk
 
-	// DiskLimitBytes is how much data and history this member's disk has room for, beside the files of other programs.
-	// It is 0 if the disk is so full that a shorter history would not help.
+	// DiskLimitBytes is how much data and history this member's disk has room for, alongside the files of other
+	// programs. It is 0 if the disk is so full that a shorter history would not help.
 	DiskLimitBytes int64 `json:"disk_limit_bytes,omitempty"`
 	// VolumeLimitBytes is how much data and history would fit if the member had the file system to itself.
 	VolumeLimitBytes int64 `json:"volume_limit_bytes,omitempty"`

@@ -55,7 +55,7 @@ type request struct {
 
 	endpoint  uint32    // of the latest attempt, as Client.current
 	sentAt    time.Time // start of the latest attempt
-	final     bool      // the latest attempt must not be followed by another one
+	final     bool      // the request must not be retried
 	uncertain bool      // an earlier attempt may have taken effect, or may do so later
 	// minTimeout is the minimum time for an attempt: twice that of the slowest error response. With
 	// less time, an attempt could end without a response, and the outcome of a write would be

@@ -5,7 +5,7 @@
 x-member: &member
   build: {context: .., dockerfile: deploy/Dockerfile}
   restart: unless-stopped
-  mem_limit: 1g # the data may use half of it
+  mem_limit: 1g # the data may use 40% of it
   secrets: [cluster.secret]
   environment:
     PONTOON_CLUSTER: https://one:12379,https://two:12379,https://three:12379

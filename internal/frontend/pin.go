@@ -52,9 +52,9 @@ func NewPin(s Store, l *Limits, abort func()) *Pin {
 	return &Pin{store: s, limits: l, abort: abort}
 }
 
-// PinBackup returns an active pin, and a context for the backup. The pin aborts the backup by canceling the context with
-// the cause errs.BackupAborted, so that the backup can tell its client why. It calls disconnect only if it has not been
-// released after abortGrace. Release also cancels the context.
+// PinBackup returns an active pin, and a context for the backup. The pin aborts the backup by canceling the context
+// with the cause errs.BackupAborted, so that the backup can tell its client why. It calls disconnect only if it has not
+// been released after abortGrace. Release also cancels the context.
 func PinBackup(ctx context.Context, s Store, l *Limits, disconnect func()) (context.Context, *Pin) {
 	p := NewPin(s, l, disconnect)
 	ctx, p.cancel = context.WithCancelCause(ctx)

@@ -822,7 +822,7 @@ func TestFlagsTakeEffect(t *testing.T) {
 		return len(files) == 2 && !strings.Contains(files[1], "backup-00000002-")
 	})
 	if got := p.Metric("pontoon_max_data_bytes"); got != 100<<20 {
-		t.Errorf("the data is limited to %v bytes, want half of the memory", got)
+		t.Errorf("the data is limited to %v bytes, want 40%% of the memory", got)
 	}
 	for _, name := range []string{"log_sync_seconds_count", "backup_timestamp_seconds", "build_info{.*}"} {
 		if p.Metric("pontoon_"+name) == 0 {

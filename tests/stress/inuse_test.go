@@ -30,7 +30,7 @@ var (
 const (
 	inUseRewriteEvery = 2 * time.Minute
 	inUseMinRewrites  = 1 // short runs write faster to reach this
-	inUseRestarts     = 4 // one of each member, and the replacement
+	inUseRestarts     = 4 // one per member, plus the replacement
 )
 
 // guideSizes returns how much data the sizing guide allows in this memory, and the disk that it recommends for that.
@@ -46,7 +46,8 @@ func TestClusterInUse(t *testing.T) {
 	s := startInUseCluster(t, *inUseMemory<<20, diskBytes)
 	s.fill(dataBytes * *inUseFill / 100)
 
-	// The rewrites, not the clock, say when each step is due. So a slow machine takes longer, but does the same work.
+	// The number of rewrites, not the clock, determines when each step is due. So a slow machine takes longer, but does
+	// the same work.
 	rewrites := max(inUseMinRewrites, float64(*inUseDuration)/float64(inUseRewriteEvery))
 	s.apps.Start(apps.Options{
 		RewriteEvery: time.Duration(float64(*inUseDuration) / rewrites),
@@ -179,7 +180,8 @@ func (s *inUseCluster) replace(id int) {
 	s.boot(id, "existing").WaitReady()
 }
 
-// changeMembers repeats a membership change until it succeeds, or returns alreadyDone because an earlier attempt has.
+// changeMembers repeats a membership change until it succeeds, or returns alreadyDone because an earlier attempt
+// succeeded.
 func (s *inUseCluster) changeMembers(alreadyDone error, change func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(s.T.Context(), poll.Timeout)
 	defer cancel()
@@ -203,7 +205,7 @@ func (s *inUseCluster) waitForBackups() {
 	}
 }
 
-// stop stops a member, and checks what its next process would not remember.
+// stop stops a member, and checks for failures that would no longer be visible after a restart.
 func (s *inUseCluster) stop(id int) {
 	p := s.Procs[id]
 	s.checkRunning(p)

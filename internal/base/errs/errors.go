@@ -114,7 +114,7 @@ var (
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+
 			"or raise --max-data-bytes on all members; reads and deletes still work")
 	BackupAborted = New(api.CodeMemoryLow, "Backup aborted",
-		"memory is low, and the old values that the backup holds would have stopped writes",
+		"memory is low, and keeping old values for the backup would have caused writes to be rejected",
 		"retry when there are fewer writes, or give the member more memory")
 	QuotaExceeded = New(api.CodeQuotaExceeded, "Quota exceeded", "the token has reached its quota",
 		"delete keys under its prefixes, or ask an administrator to raise the quota (POST /v1/tokens/NAME); "+

@@ -125,8 +125,8 @@ func sumOf(names ...string) int64 {
 	return int64(sum)
 }
 
-// MeasureHeap runs a garbage collection, and returns how many bytes were alive at its start. LiveHeap can be much higher,
-// because it includes everything that was allocated during the collection.
+// MeasureHeap runs a garbage collection, and returns how many bytes were alive at its start. LiveHeap can be much
+// higher, because it includes everything that was allocated during the collection.
 func MeasureHeap() int64 {
 	const cycles = "/gc/cycles/total:gc-cycles"
 	for range 3 {
@@ -148,8 +148,8 @@ var measured struct {
 	liveHeap int64 // the result of LiveHeap at that time, which changes at the next collection
 }
 
-// LiveHeapExceeds reports whether the live heap is above limit bytes. If LiveHeap is, MeasureHeap must confirm it.
-// Callers wait for that collection, and share its result until the next one.
+// LiveHeapExceeds reports whether the live heap is above limit bytes. If LiveHeap exceeds the limit, MeasureHeap must
+// confirm it. Callers wait for the collection that MeasureHeap runs, and share its result until the next one.
 func LiveHeapExceeds(limit int64) bool {
 	measured.Lock()
 	defer measured.Unlock()

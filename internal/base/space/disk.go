@@ -29,20 +29,21 @@ const (
 // Reserve is the free disk space below which writes are rejected; see --disk-reserve.
 type Reserve int64
 
-// Resume returns the free space at which writes are accepted again. It is above the reserve, so that writes are not
-// rejected and accepted in turn.
+// Resume returns the free space at which writes are accepted again. It is above the reserve, so that the member does
+// not flap between rejecting and accepting writes.
 func (r Reserve) Resume() int64 { return int64(r + r/16 + 1) }
 
 // DiskFor returns the capacity in which a state of this size can be updated indefinitely, without backups. It has room
-// for two snapshots, because one is deleted only when the next one is complete, and for half as much log as one of them.
+// for two snapshots, because one is deleted only when the next one is complete, and for a log half the size of a
+// snapshot.
 func (r Reserve) DiskFor(state int64) int64 {
 	return r.Resume() + emptyLog + Segment + 2*state + state/2
 }
 
-// stateIn is the inverse of DiskFor.
-func (r Reserve) stateIn(capacity int64) int64 { return (capacity - r.DiskFor(0)) / 5 * 2 }
+// maxStateFor is the inverse of DiskFor.
+func (r Reserve) maxStateFor(capacity int64) int64 { return (capacity - r.DiskFor(0)) / 5 * 2 }
 
-// BackupSize estimates the size of a backup of a number of keys, whose names and values have this many bytes. It
+// BackupSize estimates the size of a backup from the number of keys and the total size of their names and values. It
 // assumes binary values, which a backup encodes in base64.
 func BackupSize(keys int, bytes int64) int64 { return bytes + bytes/3 + 100*int64(keys) }
 
@@ -52,15 +53,15 @@ type Files struct {
 	Free         int64
 	Log          int64
 	Snapshot     int64
-	NextSnapshot int64 // as much of it as has been written or received
+	NextSnapshot int64 // the part that has been written or received so far
 }
 
 // Backups describes a member's backups on the file system of the data directory.
 type Backups struct {
-	Older      int64 // all before the latest one
+	Older      int64 // all backups except the latest
 	Latest     int64
 	Next       int64 // an estimate; zero if the next one will be written elsewhere
-	Unfinished int64 // as much of the next one as has been written
+	Unfinished int64 // the part of the next backup that has been written so far
 	Default    bool  // they are in the default directory, so the operator may not know about them
 }
 
@@ -92,7 +93,7 @@ type Plan struct {
 // StateLimits are the sizes of the state that a member has room for. The history is replicated, so the member cannot
 // enforce them itself; see ClusterLimit. Zero means that the member sets no limit.
 type StateLimits struct {
-	Disk   int64 // beside the files of other programs; zero if a shorter history would not help
+	Disk   int64 // alongside the files of other programs; zero if a shorter history would not help
 	Volume int64 // if the member had its file system to itself
 }
 
@@ -111,26 +112,27 @@ func (d Disk) Plan() Plan {
 	usual.Free += max(d.UsualCapacity-d.Capacity(), 0)
 
 	var p Plan
-	excess := usual.neighborsLack() // of the older backups; negative if there is room for more
+	excess := usual.shortfallForOthers() // of the older backups; negative if there is room for more
 	if d.canKeepWriting() {
-		room, nextBackupFits := usual.roomBesideBackups()
+		room, nextBackupFits := usual.roomAfterBackups()
 		spare := room - d.Reserve.DiskFor(d.state()) - d.Backups.Older
 		p.Limits.Disk = usual.stateLimit(room)
 		p.NextBackupFits = nextBackupFits
 		p.WriteSnapshot = d.snapshotIsDue(spare)
-		excess = max(excess, usual.stateLacks(spare))
+		excess = max(excess, usual.shortfallForState(spare))
 	}
 
-	p.Limits.Volume = roundLimit(d.Reserve.stateIn(d.Size))
-	p.DeleteBackups = max(excess, d.writesLack())
+	p.Limits.Volume = roundLimit(d.Reserve.maxStateFor(d.Size))
+	p.DeleteBackups = max(excess, d.shortfallForWrites())
 	p.BackupsAtLimit = !p.NextBackupFits || excess+d.Backups.Next > 0
 	return p
 }
 
-// roomBesideBackups returns the capacity that is left after the latest backup and, if it fits, the next one.
-func (d Disk) roomBesideBackups() (room int64, nextFits bool) {
+// roomAfterBackups returns the capacity that is left after the latest backup and, if it fits, the next one.
+func (d Disk) roomAfterBackups() (room int64, nextFits bool) {
 	room = d.Capacity() - d.Backups.Latest
-	// The peak counts here, so that a delete is not dropped for a backup that would lack the deleted keys.
+	// Use the peak size, so that a delete is not dropped from the history to make room for a backup that would not
+	// contain the deleted keys.
 	if room-d.Backups.Next < d.Reserve.DiskFor(d.PeakData+MinHistory) {
 		return room, false
 	}
@@ -141,32 +143,32 @@ func (d Disk) roomBesideBackups() (room int64, nextFits bool) {
 // larger than planned, and the next snapshot must also fit beside them.
 func (d Disk) stateLimit(room int64) int64 {
 	besideOldFiles := d.Capacity() - d.Backups.Latest - d.Snapshot - d.Log - d.Reserve.Resume()
-	return roundLimit(min(d.Reserve.stateIn(room), besideOldFiles))
+	return roundLimit(min(d.Reserve.maxStateFor(room), besideOldFiles))
 }
 
-// stateLacks returns how much of the older backups to delete for the state: in the long run, and for the next snapshot.
-// That snapshot can be larger than planned if it comes from the leader.
-func (d Disk) stateLacks(spare int64) int64 {
-	forSnapshot := d.snapshotLacks(d.state()) + d.Reserve.Resume() + Segment
+// shortfallForState returns how much of the older backups to delete to make room for the state, both in the long run
+// and for the next snapshot. That snapshot can be larger than planned if it comes from the leader.
+func (d Disk) shortfallForState(spare int64) int64 {
+	forSnapshot := d.shortfallForSnapshot(d.state()) + d.Reserve.Resume() + Segment
 	return min(max(-spare, forSnapshot), d.Backups.Older-negligible)
 }
 
 func (d Disk) state() int64 { return d.Data + d.History }
 
-// leastState returns the size of the state after giving up as much history as possible.
-func (d Disk) leastState() int64 { return d.Data + min(d.History, MinHistory) }
+// minState returns the size of the state after giving up as much history as possible.
+func (d Disk) minState() int64 { return d.Data + min(d.History, MinHistory) }
 
 // canKeepWriting reports whether the member would accept writes after giving up everything except its data. If not, it
 // keeps its history and its backups, because it would lose them and still be full.
 func (d Disk) canKeepWriting() bool {
-	snapshotFits := d.Capacity()-d.Log-d.Snapshot >= d.leastState()
-	acceptsWritesThen := d.Capacity()-emptyLog-d.leastState() >= d.Reserve.Resume()
+	snapshotFits := d.Capacity()-d.Log-d.Snapshot >= d.minState()
+	acceptsWritesThen := d.Capacity()-emptyLog-d.minState() >= d.Reserve.Resume()
 	return snapshotFits && acceptsWritesThen
 }
 
-// snapshotLacks returns how much more free space the next snapshot needs, if it has this size. The result is negative if
-// there is space to spare.
-func (d Disk) snapshotLacks(size int64) int64 { return max(size-d.NextSnapshot, 0) - d.Free }
+// shortfallForSnapshot returns how much more free space the next snapshot needs, if it has this size. The result is
+// negative if there is space to spare.
+func (d Disk) shortfallForSnapshot(size int64) int64 { return max(size-d.NextSnapshot, 0) - d.Free }
 
 // snapshotIsDue reports whether to write a snapshot now, because the old files use more than the spare room.
 func (d Disk) snapshotIsDue(spare int64) bool {
@@ -182,9 +184,10 @@ func (d Disk) snapshotIsDue(spare int64) bool {
 	return oldFiles > allowed && d.NextSnapshot == 0 && d.Free >= needed
 }
 
-// neighborsLack returns how much of the older backups to delete for the sake of other programs. Backups in the default
-// directory leave a fifth of the file system free, because a kubelet evicts pods below 15%. They can always use 1%.
-func (d Disk) neighborsLack() int64 {
+// shortfallForOthers returns how much of the older backups to delete for the sake of other programs. Backups in the
+// default directory leave a fifth of the file system free, because a kubelet evicts pods below 15%. They can always use
+// 1%.
+func (d Disk) shortfallForOthers() int64 {
 	b := d.Backups
 	if !b.Default {
 		return -Unlimited
@@ -193,16 +196,16 @@ func (d Disk) neighborsLack() int64 {
 	return min(d.Size/5-freeAfterNext, b.Older-d.Size/100)
 }
 
-// writesLack returns how much of the backups to delete because writes are about to be rejected, or 0 if that is not
-// necessary or would not help. This is the only reason to delete the latest backup.
-func (d Disk) writesLack() int64 {
+// shortfallForWrites returns how much of the backups to delete because writes are about to be rejected, or 0 if that is
+// not necessary or would not help. This is the only reason to delete the latest backup.
+func (d Disk) shortfallForWrites() int64 {
 	b := d.Backups
-	lack := max(d.Reserve.Resume(), Segment) - d.Free - b.Unfinished // an unfinished backup fails, which frees its space
+	lack := max(d.Reserve.Resume(), Segment) - d.Free - b.Unfinished // an unfinished backup fails and is deleted
 	switch {
 	case lack <= b.Older+b.Latest:
 		return max(lack, 0)
 	case d.canKeepWriting(): // writes resume after a snapshot
-		return max(d.snapshotLacks(d.leastState())-b.Unfinished, 0)
+		return max(d.shortfallForSnapshot(d.minState())-b.Unfinished, 0)
 	}
 	return 0
 }
@@ -215,7 +218,8 @@ func roundLimit(limit int64) int64 {
 }
 
 // ClusterLimit returns the size of the state that the voters' disks have room for. The state must fit on every volume.
-// Other programs, on the other hand, shorten the history only if they leave too little space on a majority of the disks.
+// Other programs, on the other hand, shorten the history only if they leave too little space on a majority of the
+// disks.
 func ClusterLimit(voters []StateLimits) int64 {
 	limit := int64(Unlimited)
 	var disks []int64

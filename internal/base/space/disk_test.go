@@ -101,7 +101,8 @@ func TestUpdatesNeverFillTheDisk(t *testing.T) {
 	}
 }
 
-// While another program slowly fills the disk, the member gives things up in order, and all before it rejects writes.
+// While another program slowly fills the disk, the member frees space in the documented order, and rejects writes only
+// when nothing is left to delete.
 func TestOrderOfGivingUp(t *testing.T) {
 	m := member{Disk: busyDisk(2 << 30)}
 	start := m.Disk
@@ -109,11 +110,11 @@ func TestOrderOfGivingUp(t *testing.T) {
 		m.follow(100 * mib)
 		switch {
 		case m.Backups.Older < start.Backups.Older && m.Log > emptyLog:
-			t.Fatalf("older backups went before the old log: %+v", m)
+			t.Fatalf("older backups were deleted before the old log: %+v", m)
 		case m.History < start.History*9/10 && m.Backups.Older > negligible && m.Plan().NextBackupFits:
-			t.Fatalf("the history went before older backups: %+v", m)
+			t.Fatalf("the history was shortened before older backups were deleted: %+v", m)
 		case m.Backups.Latest == 0 && m.History > MinHistory:
-			t.Fatalf("the latest backup went before the history: %+v", m)
+			t.Fatalf("the latest backup was deleted before the history: %+v", m)
 		}
 	}
 	if m.Backups.Latest > 0 || m.History != MinHistory || m.Snapshot > m.Data*3/2 {
@@ -188,15 +189,15 @@ func TestClusterLimit(t *testing.T) {
 		voters []StateLimits
 		want   int64
 	}{
-		"one crowded disk":         {[]StateLimits{crowded, roomy, roomy}, 900},
-		"one full disk":            {[]StateLimits{roomy, full, roomy}, 900},
-		"two crowded disks":        {[]StateLimits{crowded, roomy, crowded}, 100},
-		"the majority needs it":    {[]StateLimits{crowded, full, roomy}, 100},
-		"there is no majority":     {[]StateLimits{crowded, full, full}, 1000},
-		"one small volume":         {[]StateLimits{roomy, roomy, small}, 300},
-		"a single member":          {[]StateLimits{crowded}, 100},
-		"two voters":               {[]StateLimits{roomy, crowded}, 100},
-		"no sizes have been shown": {[]StateLimits{{}}, Unlimited},
+		"one crowded disk":       {[]StateLimits{crowded, roomy, roomy}, 900},
+		"one full disk":          {[]StateLimits{roomy, full, roomy}, 900},
+		"two crowded disks":      {[]StateLimits{crowded, roomy, crowded}, 100},
+		"the majority needs it":  {[]StateLimits{crowded, full, roomy}, 100},
+		"there is no majority":   {[]StateLimits{crowded, full, full}, 1000},
+		"one small volume":       {[]StateLimits{roomy, roomy, small}, 300},
+		"a single member":        {[]StateLimits{crowded}, 100},
+		"two voters":             {[]StateLimits{roomy, crowded}, 100},
+		"no sizes were reported": {[]StateLimits{{}}, Unlimited},
 	} {
 		if got := ClusterLimit(tt.voters); got != tt.want {
 			t.Errorf("%s: the limit is %d, want %d", name, got, tt.want)

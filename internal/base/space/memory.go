@@ -10,7 +10,7 @@ package space
 // Unlimited is a limit that no store reaches.
 const Unlimited = 1 << 60
 
-// MinHistory is the size of the history that no shortage takes away, because watches need the latest changes.
+// MinHistory is the amount of history that is kept even when space is low, because watches need the latest changes.
 const MinHistory = 4 << 20
 
 // Memory is the memory that a member may use. Zero means that it is unknown. It is divided into these shares:
@@ -26,8 +26,8 @@ type Memory int64
 func (m Memory) MaxData() int64 { return int64(m) * 2 / 5 }
 
 // MaxState returns the limit for the data and the history together. maxData is the limit for the data, or 0 if there is
-// none. overhead is what else is permanently in the heap. The result is always above maxData, so that a delete of all
-// keys fits in the history.
+// none. overhead is the size of everything else that stays in the heap. The result is always above maxData, so that a
+// delete of all keys fits in the history.
 func (m Memory) MaxState(maxData, overhead int64) int64 {
 	if maxData == 0 || maxData > Unlimited/2 {
 		return Unlimited
@@ -50,8 +50,8 @@ func (m Memory) MaxRecentHistory() int64 {
 // MinBuffer is the size below which limits for buffers never drop. It is enough for one transaction.
 const MinBuffer = 5 << 20
 
-// MaxLog returns how much of the log may be in memory. A start reads all entries since the snapshot, so this also limits
-// the log on disk.
+// MaxLog returns how much of the log may be in memory. At startup, a member reads all entries since the snapshot, so
+// this also limits the log on disk.
 func (m Memory) MaxLog() int64 {
 	if m == 0 {
 		return Unlimited

@@ -18,8 +18,8 @@ import (
 type HistoryLimits struct {
 	// Total limits the sum of State.Memory and History.Bytes, from 0 to 2^60.
 	Total int64
-	// Min is the size at which the history is no longer shortened to meet Total, from 0 to 2^60. The events that are not
-	// archived yet are kept in any case.
+	// Min is the size at which the history is no longer shortened to meet Total, from 0 to 2^60. The events that are
+	// not archived yet are kept in any case.
 	Min int64
 	// Block limits a block of the archive, in addition to a sixteenth of the data, from 0 to 2^60.
 	Block int64
@@ -53,10 +53,10 @@ func (l *HistoryLimits) validate() error {
 // block must be small compared with both limits of the history: the room within Total, and that of History.Excess.
 func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block+data/16) }
 
-// room returns how many bytes the history may use beside the data.
+// room returns how many bytes the history may use in addition to the data.
 func (l *HistoryLimits) room(data int64) int64 { return max(l.Total-data, l.Min) }
 
-// AtLimit reports whether the latest changes that were dropped had to go because of HistoryLimits.Total, and that limit
+// AtLimit reports whether the most recent drop was caused by HistoryLimits.Total, and that limit
 // has not risen much since.
 func (h History) AtLimit() bool { return h.cutAt > 0 && h.limits.Total <= h.cutAt+h.cutAt/8 }
 
@@ -152,8 +152,8 @@ func (s *State) eraseHistory(*Command, uint64) Result {
 
 // Excess returns the latest revision that must be dropped to meet the following limit, or 0 if the limit is met. The
 // history may use allowance bytes, plus a quarter of the data's peak size, plus the amount by which the data is now
-// below that peak. So a delete of any size fits, but keys that come and go earn no room. The peak is that of the period
-// that the remaining history covers.
+// below that peak. So a delete of any size fits, but short-lived keys do not raise the limit. The peak is that of the
+// period that the remaining history covers.
 func (h History) Excess(allowance int64) int64 {
 	limit := func(peak int64) int64 { return allowance + peak/4 + (peak - h.data) }
 	if h.bytes() <= limit(h.PeakData()) {

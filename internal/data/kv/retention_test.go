@@ -184,7 +184,7 @@ func TestExcess(t *testing.T) {
 	}
 }
 
-// Keys that are created and soon deleted, as in a job queue, earn no room.
+// Keys that are created and soon deleted, as in a job queue, do not raise the limit.
 func TestExcessOfJobQueue(t *testing.T) {
 	const allowance = 100_000
 	s := filledState(limitHistory(unlimited, allowance/4), 100, 0)

@@ -186,7 +186,8 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	}
 	seen.history.archive = archive{sum: w.writeArchive(s)}
 
-	// The entries take most of the time. Meanwhile, the store drops old blocks, which must not stay in memory because of s.
+	// Writing the entries takes most of the time. Meanwhile, the store drops old blocks, and s must not keep them in
+	// memory.
 	s = &seen
 	s.items.Scan(func(r record) bool {
 		w.writePart(partEntry, r.bytes())

@@ -31,7 +31,7 @@ type DiskPlanner struct {
 // capacitySamples is the number of measurements whose median is the usual capacity.
 const capacitySamples = int(6 * time.Second / lookEvery)
 
-// MakeRoom gives up what no longer fits on the disk, and returns the free space after that, in bytes. Monitor gets the
+// MakeRoom frees what no longer fits on the disk, and returns the free space after that, in bytes. Monitor gets the
 // free space from it, so that backups are gone before a write would be rejected because of them.
 func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 	disk, err := p.measure(ctx)

@@ -10,7 +10,7 @@ const (
 )
 
 // overheadMeter measures the memory that a member needs in addition to its data and history: for the log, connections,
-// watches, and the allocator's rounding, which adds up to a quarter for some sizes of values.
+// watches, and the allocator's rounding, which adds as much as 25% for some value sizes.
 type overheadMeter struct {
 	samples []overheadSample // one for each collection, oldest first
 }

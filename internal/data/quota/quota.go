@@ -5,7 +5,7 @@
 // accepted, but even a delete needs space in the log, so their total size is limited while the disk is full. Writes
 // resume automatically when there is enough space.
 //
-// So that this rarely happens, Retention limits the history, and DiskPlanner limits old files and backups. Package space
+// To make rejections rare, Retention limits the history, and DiskPlanner limits old files and backups. Package space
 // calculates the room for each of them.
 package quota
 
@@ -189,8 +189,8 @@ func (m *Monitor) SetMaxData(n int64) { m.maxData.Store(n) }
 // StateLimits returns how much data and history this member's disk has room for.
 func (m *Monitor) StateLimits() space.StateLimits { return m.stateLimits.Load() }
 
-// MaxState returns the cluster's limit for data and history together, and the resource that determines it: api.MemoryLow
-// or api.DiskLow.
+// MaxState returns the cluster's limit for data and history together, and the resource that determines it:
+// api.MemoryLow or api.DiskLow.
 func (m *Monitor) MaxState() (int64, api.Shortage) {
 	memory := m.Memory.MaxState(m.MaxData(), m.overhead.Load())
 	if disk := m.cluster.Load().MaxState; exceeds(memory, disk) {

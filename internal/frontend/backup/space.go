@@ -67,7 +67,7 @@ func (s *Schedule) Follow(ctx context.Context, plan space.Plan) {
 	makeRoomTask.Report(s.Log, s.deleteOldest(ctx, plan.DeleteBackups))
 }
 
-// deleteOldest deletes the oldest of the measured backups until they add up to the missing bytes. It does not list them
+// deleteOldest deletes the oldest of the measured backups until it has freed the missing bytes. It does not list them
 // again: if Run had deleted an old one in the meantime, the latest one could be deleted in its place.
 func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
 	for _, f := range s.measured {

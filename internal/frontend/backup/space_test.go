@@ -81,7 +81,7 @@ func TestFollowPlan(t *testing.T) {
 	}
 }
 
-// The latest backup does not go in place of an older one that was deleted after the measurement.
+// The latest backup is not deleted in place of an older one that was deleted after the measurement.
 func TestFollowPlanAfterPruning(t *testing.T) {
 	s, _ := onDisk(t)
 	writeSparse(t, s.Dir)
@@ -108,7 +108,7 @@ func TestBackupsOnAnotherDiskStay(t *testing.T) {
 	backUp(t, s)
 }
 
-// An unfinished backup counts as the member's own file, and is given up as soon as the plan has no room for it.
+// An unfinished backup counts as the member's own file, and is aborted as soon as the plan has no room for it.
 func TestUnfinishedBackupGivesWay(t *testing.T) {
 	s, _ := onDisk(t)
 	writeSparse(t, s.Dir)

@@ -46,7 +46,8 @@ func TestCompactionOnlyHidesRevisions(t *testing.T) {
 	}
 }
 
-// A physical compaction is an ordinary one. Maintenance jobs set this option, and must not make undo impossible.
+// A physical compaction is treated as an ordinary one. Maintenance jobs set this option, and must not make undo
+// impossible.
 func TestPhysicalCompaction(t *testing.T) {
 	n := serve(t)
 	n.put(t, "k", "2", "k", "3", "k", "4", "k", "5")

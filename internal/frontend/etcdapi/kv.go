@@ -392,7 +392,7 @@ func (s *Server) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb
 }
 
 // Compact makes the history before a revision unavailable through this API, on all members. Undo can still reach it.
-// The option physical only asks etcd to respond after the work is done, so it makes no difference here.
+// The "physical" option only asks etcd to respond after the work is done, so it makes no difference here.
 //
 // If several clients compact to the same revision, only one of them succeeds: Kubernetes relies on this. The first
 // check does not see compactions that are in progress, so the state machine decides.

@@ -151,7 +151,7 @@ func smallResponses(m *access.Memory) *access.Budget { return &m.Calls }
 // A client that is still reading learns why its snapshot was aborted.
 func TestAbortedSnapshot(t *testing.T) {
 	n := serve(t)
-	for _, key := range "abcdefghij" { // more than the client and the connection buffer
+	for _, key := range "abcdefghij" { // more than the client and the connection can buffer
 		n.put(t, string(key), strings.Repeat("v", chunkBytes))
 	}
 	core, logs := observer.New(zap.WarnLevel)

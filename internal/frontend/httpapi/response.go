@@ -46,7 +46,7 @@ func (c *Call) pinData() {
 	c.pin.Begin()
 }
 
-// interruptWrite ends a write that is stuck, and makes all later ones fail.
+// interruptWrite interrupts a blocked write, and makes all later ones fail.
 func (c *Call) interruptWrite() {
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0)) // fails only in tests
 }

@@ -50,7 +50,7 @@ type Checker struct {
 	newest   Checkpoint
 	compared Checkpoint        // the previous one, which is being compared; its Index is 0 if there is none
 	reports  map[uint64]uint64 // checksums at compared, by member
-	good     uint64            // index of the latest checkpoint whose comparison has ended in favor of this replica
+	good     uint64            // index of the latest checkpoint at which this replica's data was confirmed
 	needed   uint64            // see Needed
 	minority map[uint64]bool   // members known to differ from the majority
 }

@@ -57,7 +57,7 @@ type FSM struct {
 	Options
 	// StartWriter runs WriteSnapshot in a goroutine of its own.
 	StartWriter func(storage.SnapshotHeader, *kv.State)
-	// StartPurge runs Purge. Unless it is replaced, it does so in the calling goroutine.
+	// StartPurge runs Purge. By default, it does so in the calling goroutine.
 	StartPurge func(index uint64)
 	// Written receives the result of each snapshot, for SnapshotEnded; capacity 1.
 	Written chan Snapshot

@@ -174,8 +174,8 @@ func (f *FSM) SnapshotEnded(s Snapshot) {
 }
 
 // restore replaces the data with that of an installed snapshot. The old data is freed first, because a member may use
-// half of its memory for it. Nothing is lost if loading fails: the file was verified when it was received, and the
-// log already starts after it, so the member could not continue with the old data anyway.
+// half of its memory for data and history. Nothing is lost if loading fails: the file was verified when it was
+// received, and the log already starts after it, so the member could not continue with the old data anyway.
 func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	old := f.Data.History()
 	f.keepChanges(old, old.Revision())

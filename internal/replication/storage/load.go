@@ -168,7 +168,8 @@ func (s *Store) readOldest() (*Loaded, *logContent, error) {
 
 var errUnrecorded = errors.New("the log has not recorded and committed the snapshot")
 
-// readFrom reads the snapshot at index, and the log after it. The error is errUnrecorded, or one of those of Load.
+// readFrom reads the snapshot at index, and the log after it. The error is errUnrecorded, or one of the errors that
+// Load returns.
 func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
 	loaded, content, err := s.readLogAfter(index)
 	at := content.record(index)

@@ -23,7 +23,7 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// Prefix is the beginning of all keys that the applications write.
+// Prefix is the common prefix of all keys that the applications write.
 const Prefix = "apps/"
 
 // pause is the time between the steps of the applications that write small values.

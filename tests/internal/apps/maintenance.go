@@ -15,8 +15,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// This file has the jobs that operators run regularly. Those for a single member need no leader, so they get only one
-// attempt.
+// This file contains the jobs that operators run regularly. Those for a single member need no leader, so they get only
+// one attempt.
 
 const jobTimeout = 5 * poll.Timeout
 

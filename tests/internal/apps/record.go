@@ -35,7 +35,7 @@ func (a *Apps) newRecord(name string) *record {
 	return r
 }
 
-// write sets the value and applies further operations, atomically and exactly once.
+// write sets the value and applies additional operations, atomically and exactly once.
 //
 // The transaction requires the revision of the previous write, so at most one attempt takes effect, however late it
 // arrives. If the condition is false, the key must show the result of an earlier attempt. Anything else means that a
