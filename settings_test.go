@@ -190,8 +190,8 @@ func TestMemberMakesRoom(t *testing.T) {
 			t.Fatalf("the history should be shorter: %+v, %+v", m.backupFiles(), st)
 		}
 
-		st = leave(reserve.Resume() + 2*space.Segment + 1<<20)
-		if len(m.backupFiles()) != 0 || st.History.Bytes < 1<<20 {
+		st = leave(int64(reserve) + 2*space.Segment + 1<<20)
+		if len(m.backupFiles()) != 0 || st.Backups.Latest.Name != "" || len(st.Problems) > 0 || st.History.Bytes < 1<<20 {
 			t.Fatalf("the latest backup should be gone: %+v, %+v", m.backupFiles(), st)
 		}
 	})

@@ -74,7 +74,7 @@ func TestUndoAfterRestart(t *testing.T) {
 // snapshotsInclude reports whether the snapshots of all members include a log entry.
 func snapshotsInclude(c *testCluster, index uint64) bool {
 	for _, n := range c.nodes {
-		if n.store.Status(c.ctx()).SnapshotIndex < index {
+		if files, err := n.disk.Snapshots(); err != nil || files[0] < index { // a start uses the oldest one
 			return false
 		}
 	}

@@ -116,7 +116,7 @@ type HistoryStatus struct {
 	Since time.Time `json:"since,omitzero"` // every later change can be undone; zero if no change has a time yet
 	Bytes int64     `json:"bytes"`          // memory that the history uses
 
-	// ShortenedBy is MemoryLow or DiskLow if changes are dropped early because the data needs that resource.
+	// ShortenedBy is MemoryLow or DiskLow if the history begins later than it would with more of that resource.
 	ShortenedBy Shortage `json:"shortened_by,omitempty"`
 }
 

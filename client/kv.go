@@ -139,7 +139,7 @@ func (c *Client) Delete(ctx context.Context, key string, o *WriteOptions) (delet
 		deleted = h.Get("Kv-Deleted") == "1"
 		return nil
 	}
-	err = c.send(ctx, r)
+	err = c.sendDelete(ctx, r)
 	return deleted, err
 }
 

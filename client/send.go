@@ -141,6 +141,20 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	}
 }
 
+// sendDelete is like send, for a request that adds no data. A full cluster cannot store the result for an
+// Idempotency-Key, but deletes are how to free space. So the request is then sent without the key, and is no longer
+// retried if it may have taken effect.
+func (c *Client) sendDelete(ctx context.Context, r *request) error {
+	err := c.send(ctx, r)
+	isFull := errors.Is(err, api.CodeDiskLow) || errors.Is(err, api.CodeMemoryLow)
+	if !isFull || r.uncertain {
+		return err
+	}
+	r.header.Del("Idempotency-Key")
+	r.repeatable = false
+	return c.send(ctx, r)
+}
+
 // switchEndpoint makes the next request use another endpoint, unless another goroutine has already
 // switched from this one.
 func (c *Client) switchEndpoint(at uint32) { c.current.CompareAndSwap(at, at+1) }

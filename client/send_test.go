@@ -193,3 +193,26 @@ func TestInterruptedBackup(t *testing.T) {
 		}
 	}
 }
+
+// A full cluster accepts deletes only without an Idempotency-Key. They still must not take effect twice.
+func TestDeleteInFullCluster(t *testing.T) {
+	full := failsWith(api.CodeDiskLow, api.OutcomeNotApplied)
+	unknown := failsWith(api.CodeCommitTimeout, api.OutcomeUnknown)
+	done := responds(200, "{}")
+	for name, tt := range map[string]struct {
+		member member
+		want   error
+	}{
+		"accepted":          {then(full, done), nil},
+		"unknown before":    {then(unknown, full, done), api.CodeDiskLow},
+		"unknown afterward": {then(full, unknown, done), api.CodeCommitTimeout},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, f := newFake(t, tt.member)
+			_, err := c.Txn(t.Context(), Txn{Then: []Op{{Delete: &Range{Key: "k"}}}})
+			if !errors.Is(err, tt.want) || err == nil && f.mu.keys[1] != "" {
+				t.Errorf("%s: %v, with the keys %q", name, err, f.mu.keys)
+			}
+		})
+	}
+}

@@ -48,11 +48,15 @@ func (c *Client) Txn(ctx context.Context, t Txn) (result api.TxnResult, err erro
 		return result, err
 	}
 	r := request{method: http.MethodPost, path: "/v1/txn", body: body, repeatable: true, readResponse: decode(&result)}
-	writes := func(op Op) bool { return op.Get == nil }
-	if slices.ContainsFunc(t.Then, writes) || slices.ContainsFunc(t.Else, writes) {
+	ops := slices.Concat(t.Then, t.Else)
+	if slices.ContainsFunc(ops, func(op Op) bool { return op.Get == nil }) {
 		r.makeIdempotent()
 	}
-	err = c.send(ctx, &r)
+	if slices.ContainsFunc(ops, func(op Op) bool { return op.Put != "" }) {
+		err = c.send(ctx, &r)
+	} else {
+		err = c.sendDelete(ctx, &r)
+	}
 	return result, err
 }
 

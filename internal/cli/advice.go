@@ -56,11 +56,15 @@ func (s survey) historyAdvice() string {
 	return ""
 }
 
-// findShortenedBackups adds advice for each member that has no room for all of its backups.
-func (s survey) findShortenedBackups() {
+// findSmallDisks adds advice for each member that has no room for all of its backups, or for updates of its data.
+func (s survey) findSmallDisks() {
 	for i, m := range s {
+		if sizes := m.status.Sizes; sizes.VolumeLimitBytes > 0 && sizes.DataBytes > sizes.VolumeLimitBytes {
+			s[i].advice = append(s[i].advice, fmt.Sprintf("the volume is too small for more than %d MiB of data, "+
+				"so writes may stop: enlarge it", sizes.VolumeLimitBytes>>20))
+		}
 		if b := m.status.Backups; b != nil && b.Shortened {
-			s[i].advice = append(s[i].advice, "old backups were deleted early for lack of disk space: "+
+			s[i].advice = append(s[i].advice, "backups were deleted or skipped for lack of disk space: "+
 				"free some space, or set --backup-dir to another disk")
 		}
 	}

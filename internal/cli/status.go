@@ -76,7 +76,7 @@ func (c *call) surveyMembers() (survey, error) {
 	}
 
 	s.findUnprotectedPeerPorts()
-	s.findShortenedBackups()
+	s.findSmallDisks()
 	s.compareFlags()
 	s.findDataLimit()
 	return s, nil

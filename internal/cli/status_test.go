@@ -258,10 +258,12 @@ func TestStatusAdvice(t *testing.T) {
 	for i, heartbeat := range []string{"1s", "1s", "2s", "1s"} {
 		s[i].status.Flags = map[string]string{"heartbeat": heartbeat}
 	}
+	s[3].status.Sizes = api.Sizes{DataBytes: 9 << 20, VolumeLimitBytes: 8 << 20}
 	s[3].status.Backups = &api.BackupStatus{Shortened: true}
 	s[1].status.History.ShortenedBy = api.DiskLow
 	const want = "Advice:  member 3: --heartbeat is 2s, but 1s on member 1: set the same value\n" +
-		"Advice:  member 4: old backups were deleted early for lack of disk space: " +
+		"Advice:  member 4: the volume is too small for more than 8 MiB of data, so writes may stop: enlarge it\n" +
+		"Advice:  member 4: backups were deleted or skipped for lack of disk space: " +
 		"free some space, or set --backup-dir to another disk\n" +
 		"Advice:  the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes\n" +
 		"Advice:  the members run different versions (v, w): finish the upgrade\n" +

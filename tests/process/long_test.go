@@ -821,7 +821,7 @@ func TestFlagsTakeEffect(t *testing.T) {
 		// The first backup of the day is kept too.
 		return len(files) == 2 && !strings.Contains(files[1], "backup-00000002-")
 	})
-	if got := p.Metric("pontoon_max_data_bytes"); got != 100<<20 {
+	if got := p.Metric("pontoon_max_data_bytes"); got != 80<<20 {
 		t.Errorf("the data is limited to %v bytes, want 40%% of the memory", got)
 	}
 	for _, name := range []string{"log_sync_seconds_count", "backup_timestamp_seconds", "build_info{.*}"} {

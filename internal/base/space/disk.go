@@ -22,7 +22,7 @@ const (
 	Segment = 64 * 1000 * 1000
 	// emptyLog is the size of a log without entries. The current segment and the next one are preallocated.
 	emptyLog = 2 * Segment
-	// negligible is the size of files that are not worth deleting as a precaution.
+	// negligible is the size of files that are not worth giving up.
 	negligible = 4 << 20
 )
 
@@ -70,6 +70,7 @@ type Disk struct {
 	Files
 	Backups Backups
 	Reserve Reserve
+	Low     bool // writes are being rejected for lack of space
 
 	Data     int64
 	PeakData int64 // the largest size of the data during the period that the history covers
@@ -134,7 +135,7 @@ func (d Disk) roomAfterBackups() (room int64, nextFits bool) {
 	// Use the peak size, so that a delete is not dropped from the history to make room for a backup that would not
 	// contain the deleted keys.
 	if room-d.Backups.Next < d.Reserve.DiskFor(d.PeakData+MinHistory) {
-		return room, false
+		return room, d.Backups.Next <= negligible
 	}
 	return room - d.Backups.Next, true
 }
@@ -200,8 +201,14 @@ func (d Disk) shortfallForOthers() int64 {
 // not necessary or would not help. This is the only reason to delete the latest backup.
 func (d Disk) shortfallForWrites() int64 {
 	b := d.Backups
-	lack := max(d.Reserve.Resume(), Segment) - d.Free - b.Unfinished // an unfinished backup fails and is deleted
+	needed := int64(d.Reserve)
+	if d.Low {
+		needed = d.Reserve.Resume()
+	}
+	lack := max(needed, Segment) - d.Free - b.Unfinished // an unfinished backup fails and is deleted
 	switch {
+	case b.Older+b.Latest <= negligible:
+		return 0
 	case lack <= b.Older+b.Latest:
 		return max(lack, 0)
 	case d.canKeepWriting(): // writes resume after a snapshot

@@ -106,7 +106,8 @@ func TestUpdatesNeverFillTheDisk(t *testing.T) {
 func TestOrderOfGivingUp(t *testing.T) {
 	m := member{Disk: busyDisk(2 << 30)}
 	start := m.Disk
-	for ; m.Free >= int64(m.Reserve); m.Free -= mib {
+	for m.Free >= int64(m.Reserve) {
+		m.Free -= mib
 		m.follow(100 * mib)
 		switch {
 		case m.Backups.Older < start.Backups.Older && m.Log > emptyLog:
@@ -201,6 +202,25 @@ func TestClusterLimit(t *testing.T) {
 	} {
 		if got := ClusterLimit(tt.voters); got != tt.want {
 			t.Errorf("%s: the limit is %d, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestLatestBackupGoesOnlyForWrites(t *testing.T) {
+	for name, tt := range map[string]struct {
+		free, latest int64
+		low, deleted bool
+	}{
+		"just above the reserve":  {257 * mib, 100 * mib, false, false},
+		"just below the reserve":  {255 * mib, 100 * mib, false, true},
+		"writes have not resumed": {257 * mib, 100 * mib, true, true},
+		"a small backup":          {255 * mib, 2 * mib, false, false},
+	} {
+		d := busyDisk(tt.free)
+		d.Backups = Backups{Latest: tt.latest}
+		d.Low = tt.low
+		if p := d.Plan(); (p.DeleteBackups > 0) != tt.deleted {
+			t.Errorf("%s: the plan is %+v", name, p)
 		}
 	}
 }

@@ -44,7 +44,8 @@ type history struct {
 	trimmedSize int64  // the same for dropped events that are still in memory, before events[0]
 	sum         uint64 // of event.hash, modulo 2^64
 	limits      HistoryLimits
-	cutAt       int64 // limits.Total, if that limit caused the latest drop; otherwise zero
+
+	shortened, shortenedForDisk bool // see History.Shortened
 }
 
 // clone returns a copy that shares all events. An append to either copies them.
@@ -71,7 +72,7 @@ func (h *history) bytes() int64 { return h.size + h.archive.bytes() }
 // drop drops all revisions up to the given one.
 func (h *history) drop(to int64) {
 	h.compacted = max(h.compacted, to)
-	h.cutAt = 0
+	h.shortened = false
 	h.archive.drop(to)
 	h.remove(to)
 }

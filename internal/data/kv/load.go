@@ -81,6 +81,7 @@ func (l *Loader) finishRevision() {
 	s.history.drop(s.history.compacted) // events that are older than the history
 	s.history.limits.Total = s.Memory() + loadedHistory
 	s.trimHistory(s.Memory())
+	s.history.shortened = false // loadedHistory is not a shortage
 }
 
 // State returns the state at a revision, which is at least that of the last change.

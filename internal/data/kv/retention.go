@@ -18,6 +18,8 @@ import (
 type HistoryLimits struct {
 	// Total limits the sum of State.Memory and History.Bytes, from 0 to 2^60.
 	Total int64
+	// ForDisk means that disk space determines Total, not memory. It affects only History.Shortened.
+	ForDisk bool
 	// Min is the size at which the history is no longer shortened to meet Total, from 0 to 2^60. The events that are
 	// not archived yet are kept in any case.
 	Min int64
@@ -35,6 +37,7 @@ var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 8 << 20, Recen
 
 func (l *HistoryLimits) code(c *coder) {
 	number(c, &l.Total)
+	c.bool(&l.ForDisk)
 	number(c, &l.Min)
 	number(c, &l.Block)
 	number(c, &l.Recent)
@@ -56,9 +59,8 @@ func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.room(data)/8, 
 // room returns how many bytes the history may use in addition to the data.
 func (l *HistoryLimits) room(data int64) int64 { return max(l.Total-data, l.Min) }
 
-// AtLimit reports whether the most recent drop was caused by HistoryLimits.Total, and that limit
-// has not risen much since.
-func (h History) AtLimit() bool { return h.cutAt > 0 && h.limits.Total <= h.cutAt+h.cutAt/8 }
+// Shortened reports whether the most recent drop was caused by HistoryLimits.Total, and whether ForDisk was set then.
+func (h History) Shortened() (shortened, forDisk bool) { return h.shortened, h.shortenedForDisk }
 
 // PeakData returns roughly the largest State.Memory during the period that the history covers.
 func (h History) PeakData() int64 {
@@ -79,7 +81,8 @@ func (s *State) trimHistory(dataBefore int64) {
 	h.archiveExcess(dataBefore)
 	for h.archive.len() > 0 && h.bytes() > h.limits.room(s.Memory()) {
 		s.dropThrough(h.archive.block(0).last)
-		h.cutAt = h.limits.Total
+		h.shortened = true
+		h.shortenedForDisk = h.limits.ForDisk
 	}
 	if h.trimmedSize > h.limits.Recent/4 {
 		h.releaseTrimmed()

@@ -69,7 +69,8 @@ func (s *State) codeTotals(c *coder) {
 	number(c, &s.history.oldest)
 	s.leases.epochs.code(c)
 	s.history.limits.code(c)
-	number(c, &s.history.cutAt)
+	c.bool(&s.history.shortened)
+	c.bool(&s.history.shortenedForDisk)
 	number(c, &s.tokens.revision)
 }
 

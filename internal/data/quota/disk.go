@@ -61,6 +61,7 @@ func (p *DiskPlanner) measure(ctx context.Context) (disk space.Disk, err error) 
 	data := p.Data.Summary()
 	disk = space.Disk{
 		Reserve:  space.Reserve(p.Monitor.DiskReserve),
+		Low:      p.Monitor.DiskLow(),
 		Data:     data.Memory,
 		PeakData: data.PeakMemory,
 		History:  data.History.Bytes,

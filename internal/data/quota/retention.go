@@ -5,6 +5,7 @@ import (
 	"sort"
 	"time"
 
+	"pontoon/api"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
@@ -81,12 +82,13 @@ func (r *Retention) Next(now time.Time, h kv.History) *kv.Command {
 
 // limits returns the limits that the state should enforce.
 func (r *Retention) limits() kv.HistoryLimits {
-	total, _ := r.Monitor.MaxState()
+	total, scarce := r.Monitor.MaxState()
 	return kv.HistoryLimits{
-		Total:  total,
-		Min:    space.MinHistory,
-		Block:  min(max(r.Allowance, space.MinHistory)/4, kv.DefaultHistoryLimits.Block),
-		Recent: recentBytes,
+		Total:   total,
+		ForDisk: scarce == api.DiskLow,
+		Min:     space.MinHistory,
+		Block:   min(max(r.Allowance, space.MinHistory)/4, kv.DefaultHistoryLimits.Block),
+		Recent:  recentBytes,
 	}
 }
 

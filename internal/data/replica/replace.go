@@ -11,23 +11,31 @@ type Summary struct {
 	Keys, Leases, StoredResults int
 	Memory, PeakMemory          int64 // see kv.State.Memory and kv.History.PeakData
 	History                     api.HistoryStatus
-	HistoryAtLimit              bool // see kv.History.AtLimit
 }
 
 func summarize(st *kv.State) Summary {
 	h := st.History()
 	return Summary{
-		Revision:       st.Revision(),
-		Compacted:      h.Compacted(),
-		History:        api.HistoryStatus{Since: h.FirstTime(), Bytes: h.Bytes()},
-		HistoryAtLimit: h.AtLimit(),
-		Memory:         st.Memory(),
-		PeakMemory:     h.PeakData(),
-		Bytes:          st.Bytes(),
-		Keys:           st.Len(),
-		Leases:         st.Leases(),
-		StoredResults:  st.StoredResults(),
+		Revision:      st.Revision(),
+		Compacted:     h.Compacted(),
+		History:       api.HistoryStatus{Since: h.FirstTime(), Bytes: h.Bytes(), ShortenedBy: shortenedBy(h)},
+		Memory:        st.Memory(),
+		PeakMemory:    h.PeakData(),
+		Bytes:         st.Bytes(),
+		Keys:          st.Len(),
+		Leases:        st.Leases(),
+		StoredResults: st.StoredResults(),
 	}
+}
+
+func shortenedBy(h kv.History) api.Shortage {
+	switch shortened, forDisk := h.Shortened(); {
+	case !shortened:
+		return api.NoShortage
+	case forDisk:
+		return api.DiskLow
+	}
+	return api.MemoryLow
 }
 
 // Replace drops the state and then calls load for the next one, so that the two are never in memory together. Only the

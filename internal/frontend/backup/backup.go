@@ -73,7 +73,8 @@ type Schedule struct {
 	measured   []file                  // the backups that Usage has counted
 	unfinished atomic.Pointer[os.File] // the backup that is being written to Disk, if any
 	noRoom     atomic.Bool             // the next backup does not fit on Disk
-	shortened  atomic.Bool             // backups were deleted for lack of space, which is still scarce
+	atLimit    atomic.Bool             // see space.Plan.BackupsAtLimit
+	shortened  atomic.Bool             // backups were deleted or skipped since the last one that had enough room
 
 	// The result of the last check, which Run owns. verified is the newest complete backup; it is read again only when
 	// it or the secrets have changed. damaged has the names of newer ones that can be read, but are incomplete.

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
+	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/space"
 )
@@ -61,16 +63,14 @@ func (s *Schedule) indexOfLatest(files []file) int {
 // based on the latest call of Usage, by the same goroutine.
 func (s *Schedule) Follow(ctx context.Context, plan space.Plan) {
 	s.noRoom.Store(!plan.NextBackupFits)
-	if !plan.BackupsAtLimit {
-		s.shortened.Store(false)
-	}
+	s.atLimit.Store(plan.BackupsAtLimit)
 	makeRoomTask.Report(s.Log, s.deleteOldest(ctx, plan.DeleteBackups))
 }
 
 // deleteOldest deletes the oldest of the measured backups until it has freed the missing bytes. It does not list them
 // again: if Run had deleted an old one in the meantime, the latest one could be deleted in its place.
 func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
-	for _, f := range s.measured {
+	for i, f := range s.measured {
 		if missing <= 0 {
 			break
 		}
@@ -78,11 +78,27 @@ func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
 			return err
 		}
 		s.shortened.Store(true)
+		s.unpublish(f, s.measured[i+1:])
 		s.Log.Warn("old backup deleted: disk space is low; to keep more, free some space or change --backup-dir",
 			zap.String("file", f.Name))
 		missing -= f.Bytes
 	}
 	return nil
+}
+
+// unpublish removes a deleted backup from the result of Status, without waiting for the next check.
+func (s *Schedule) unpublish(deleted file, newer []file) {
+	status := s.status.Load()
+	if status.Latest.Name == deleted.Name {
+		status.Latest = api.Backup{}
+	}
+	if status.Oldest.Equal(deleted.Time) {
+		status.Oldest = time.Time{}
+		if len(newer) > 0 {
+			status.Oldest = newer[0].Time
+		}
+	}
+	s.status.Store(status)
 }
 
 // onDataDisk returns the backups that this member may delete to free space for its data, oldest first.

@@ -74,6 +74,7 @@ func TestFollowPlan(t *testing.T) {
 				t.Errorf("%d bytes are missing: the backups are %v, want %v; %+v", missing, got, want, s.Status())
 			}
 			s.Follow(t.Context(), space.Plan{})
+			s.reportWrite(t.Context(), nil)
 			if s.Status().Shortened {
 				t.Error("the backups are reported as shortened after the shortage has ended")
 			}

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/logging"
 )
 
@@ -62,8 +63,15 @@ func (s *Schedule) reportWrite(ctx context.Context, err error) {
 		return
 	case errors.Is(err, ErrEmpty):
 		err = nil
+	case errors.Is(err, errs.DiskLow): // giving way to the data is not a fault, so the status shows it only as advice
+		s.Log.Warn(writeTask.Message, zap.String("dir", s.Dir), zap.Error(err))
+		s.failures.Add(1)
+		s.shortened.Store(true)
+		err = nil
 	case err != nil:
 		s.failures.Add(1)
+	case !s.atLimit.Load():
+		s.shortened.Store(false)
 	}
 	writeTask.Report(s.Log, err, zap.String("dir", s.Dir))
 }

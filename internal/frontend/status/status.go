@@ -187,9 +187,6 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		role = api.RoleLearner
 	}
 	data := r.o.Data.Summary()
-	if data.HistoryAtLimit {
-		_, data.History.ShortenedBy = r.o.Quota.MaxState()
-	}
 	files, _ := r.o.Disk.Files() // the space monitor reports the error
 	limits := r.o.Quota.StateLimits()
 	return api.Status{

@@ -177,10 +177,11 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	}
 	slices.SortFunc(all, quota.CompareShortages)
 	majority := len(known)/2 + 1
-	cluster := quota.Cluster{OthersHaveSpace: othersWithSpace >= majority, MaxState: r.maxState(known)}
+	cluster := quota.Cluster{OthersHaveSpace: othersWithSpace >= majority}
 	if len(all) >= majority {
 		cluster.Shortage = all[majority-1]
 	}
+	cluster.MaxState = r.maxState(known, cluster.Shortage)
 	r.o.Quota.SetCluster(cluster)
 	r.updateHealth(func(h *consensus.Health) { h.LeasesPaused = cluster.Shortage == api.DiskFull })
 	if cluster.OthersHaveSpace && r.o.Quota.Shortage() != api.NoShortage {
@@ -197,12 +198,15 @@ func (r *Reporter) isDown(id uint64, known map[uint64]report) bool {
 }
 
 // maxState returns how much data and history the voters' disks have room for, in bytes.
-func (r *Reporter) maxState(known map[uint64]report) int64 {
+//
+// A voter that is down may only be restarting. Its room therefore still counts, until the cluster rejects writes.
+func (r *Reporter) maxState(known map[uint64]report, cluster api.Shortage) int64 {
+	disksAreLow := quota.CompareShortages(cluster, api.DiskLow) >= 0
 	var all []space.StateLimits
 	for id, voter := range known {
 		limits := space.StateLimits{Disk: voter.Sizes.DiskLimitBytes, Volume: voter.Sizes.VolumeLimitBytes}
 		switch {
-		case r.isDown(id, known):
+		case disksAreLow && r.isDown(id, known):
 			limits.Disk = 0 // it cannot be part of a majority
 		case limits.Volume == 0:
 			limits.Disk = space.Unlimited // it has not reported its space yet

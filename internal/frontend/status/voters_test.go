@@ -159,7 +159,7 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 	}
 }
 
-// A crowded disk limits the history only while the majority needs that member. A small volume always does.
+// One crowded disk limits the history only if it stops writes while another member is down. A small volume always does.
 func TestVotersShareTheirDiskLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		peers := map[uint64]*api.Status{
@@ -173,7 +173,10 @@ func TestVotersShareTheirDiskLimits(t *testing.T) {
 			}
 			return peers[id]
 		})
-		for _, want := range []int64{700, 100} {
+		for i, want := range []int64{700, 700, 100} {
+			if i == 2 {
+				peers[2].Shortage = api.DiskLow
+			}
 			monitorVoters(r, 55*time.Second)
 			if got, _ := r.o.Quota.MaxState(); got != want {
 				t.Errorf("the limit is %d, want %d", got, want)
