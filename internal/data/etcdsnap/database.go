@@ -50,6 +50,7 @@ type database struct {
 	pages uint64 // written so far
 
 	leaf     []element // not written yet
+	values   []byte    // copies of the values in leaf
 	leafSize int       // in bytes, excluding the page header
 	leaves   []element // of the current bucket
 	buckets  []element
@@ -74,19 +75,22 @@ func (d *database) begin(pages uint64) {
 	d.writePage(freelistPage, nil)
 }
 
-// add adds a record to the current bucket. As in bbolt, a leaf takes two records even if they exceed a page.
+// add adds a record to the current bucket, and copies its value. As in bbolt, a leaf takes two records even if they
+// exceed a page.
 func (d *database) add(key, value []byte) {
 	size := headerSize + len(key) + len(value)
 	if len(d.leaf) >= 2 && size > padding(headerSize+d.leafSize) {
 		d.endLeaf()
 	}
-	d.leaf = append(d.leaf, element{key: key, value: value})
+	d.values = append(d.values, value...)
+	d.leaf = append(d.leaf, element{key: key, value: d.values[len(d.values)-len(value):]})
 	d.leafSize += size
 }
 
 func (d *database) endLeaf() {
 	d.leaves = append(d.leaves, d.writePage(leafPage, d.leaf))
 	d.leaf = d.leaf[:0]
+	d.values = d.values[:0]
 	d.leafSize = 0
 }
 

@@ -96,7 +96,8 @@ func (f *File) Write(out io.Writer) error {
 // writer adds etcd's records to a database.
 type writer struct {
 	database
-	revision, change int64 // last key in keyBucket
+	revision, change int64  // last key in keyBucket
+	message          []byte // reused, because garbage as large as the data would cause many collections
 }
 
 func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
@@ -158,7 +159,8 @@ func (w *writer) addChange(e *kv.Entry, deleted bool) {
 }
 
 func (w *writer) addMessage(key []byte, m proto.Message) {
-	value, err := proto.Marshal(m)
+	value, err := proto.MarshalOptions{}.MarshalAppend(w.message[:0], m)
+	w.message = value
 	if w.err == nil {
 		w.err = err
 	}

@@ -33,7 +33,7 @@ type HistoryLimits struct {
 const MaxRecentBytes = 8 << 20
 
 // DefaultHistoryLimits apply until the first OpLimitHistory.
-var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 8 << 20, Recent: MaxRecentBytes}
+var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 16 << 20, Recent: MaxRecentBytes}
 
 func (l *HistoryLimits) code(c *coder) {
 	number(c, &l.Total)

@@ -81,3 +81,17 @@ func shortestReach(writesPerSecond, valueBytes int) time.Duration {
 	}
 	return shortest
 }
+
+// A block has room for the objects of 10,000 Kubernetes nodes, so their heartbeats are stored as differences.
+func TestHeartbeatsAreCompressed(t *testing.T) {
+	const nodes, changes = 10_000, 200_000
+	c := newTestCluster(2 << 30)
+	c.leader.Allowance = 32 << 20
+	c.pass(time.Minute)
+	for i := range changes {
+		c.apply(kv.Command{Op: kv.OpPut, Key: fmt.Sprint("nodes/", i%nodes), Value: fmt.Appendf(nil, "%900d", i)})
+	}
+	if size := c.state.History().Bytes() / changes; size > 200 {
+		t.Errorf("a change takes %d bytes", size)
+	}
+}

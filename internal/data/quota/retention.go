@@ -87,7 +87,7 @@ func (r *Retention) limits() kv.HistoryLimits {
 		Total:   total,
 		ForDisk: scarce == api.DiskLow,
 		Min:     space.MinHistory,
-		Block:   min(max(r.Allowance, space.MinHistory)/4, kv.DefaultHistoryLimits.Block),
+		Block:   min(max(r.Allowance/2, space.MinHistory/4), kv.DefaultHistoryLimits.Block),
 		Recent:  recentBytes,
 	}
 }
