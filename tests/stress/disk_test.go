@@ -351,7 +351,7 @@ func TestDiskFull(t *testing.T) {
 			return !p.Running() || p.Logged("serves clients")
 		})
 		if !p.Running() {
-			p.WantFailure(1, "no space left")
+			p.WantFailure(3, "no space left") // a start must record itself on disk
 		}
 	}
 	for id, p := range s.Procs {
