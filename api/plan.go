@@ -25,6 +25,10 @@ type Action struct {
 	// that length. Both are only for display, because JSON replaces invalid UTF-8.
 	Key    string `json:"key,omitempty"`
 	Prefix string `json:"prefix,omitempty"`
+
+	// Undo is the URL-encoded query for /v1/undo that reverses this action, and changes no key that it does not count.
+	// It is empty for a listed action whose keys all have leases.
+	Undo string `json:"undo,omitempty"`
 }
 
 // Change returns the value of the "change" option that selects this action for an undo: 17, or 17-42 for a series.
@@ -51,6 +55,11 @@ type Plan struct {
 
 	Change *Action   `json:"change,omitempty"` // what is undone, unless the keys go back to a moment
 	Backup *Fallback `json:"backup,omitempty"` // set if the keys come from the scheduled backup taken at Revision
+
+	// If the request selects only keys, and several deletes could be meant, the plan is empty. Candidates then has the
+	// largest and the newest of these deletes, newest first, and CandidateCount is their total number.
+	Candidates     []Action `json:"candidates,omitempty"`
+	CandidateCount int      `json:"candidate_count,omitempty"`
 
 	Create    PlanKeys `json:"create"`    // deleted since Revision
 	Overwrite PlanKeys `json:"overwrite"` // changed since, with overwrite=true

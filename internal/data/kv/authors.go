@@ -39,9 +39,9 @@ type KeyChange struct {
 	Key     string // shares the memory of an entry, so clone it to keep it
 	Deleted bool
 
-	prev        record // for a recent event
-	block       *block // for an archived one
-	key, prevAt int    // packedEvent.key and packedEvent.prev
+	prev, next      record // for a recent event
+	block           *block // for an archived one
+	key, prevAt, at int    // packedEvent.key, packedEvent.prev and packedEvent.at
 }
 
 // Before returns the entry that the change replaced or deleted, without Expires, and whether there was one.
@@ -60,6 +60,17 @@ func (c *KeyChange) Created() bool {
 	}
 	return c.prev == noRecord
 }
+
+// Leased reports whether the key had a lease both before and after the change, as far as it existed.
+func (c *KeyChange) Leased() bool {
+	if c.block != nil {
+		return !c.block.isPermanent(c.key, c.prevAt) && !c.block.isPermanent(c.key, c.at)
+	}
+	return !c.prev.isPermanent() && !c.next.isPermanent()
+}
+
+// isPermanent reports whether a record exists and has no lease.
+func (r record) isPermanent() bool { return r != noRecord && r.entry().Lease == 0 }
 
 // Backward returns the revisions up to the given one, newest first. A Revision is valid only until the next one is
 // returned.
@@ -85,14 +96,14 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 		}
 
 		for _, e := range slices.Backward(h.events) {
-			if !add(e.revision, e.author, KeyChange{Key: e.key(), Deleted: e.next == noRecord, prev: e.prev}) {
+			if !add(e.revision, e.author, KeyChange{Key: e.key(), Deleted: e.next == noRecord, prev: e.prev, next: e.next}) {
 				return
 			}
 		}
 		for i := min(h.archive.find(to), h.archive.len()-1); i >= 0; i-- {
 			b := h.archive.block(i)
 			for e := range b.backward() {
-				change := KeyChange{Key: b.bases[e.key].key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev}
+				change := KeyChange{Key: b.bases[e.key].key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev, at: e.at}
 				if !add(e.revision, b.authors[e.author], change) {
 					return
 				}

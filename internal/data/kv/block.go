@@ -384,6 +384,19 @@ func (b *block) recordAfter(key, at int) record {
 	return newRecord(&entry)
 }
 
+// isPermanent returns recordAfter(key, at).isPermanent(), without rebuilding the value.
+func (b *block) isPermanent(key, at int) bool {
+	e := b.version(key, at)
+	var n [3]int64 // see appendDifference
+	if len(e.difference) > 0 {
+		readNumbers(e.difference, n[:])
+	}
+	if lease := n[2]; lease != 0 {
+		return lease == 1
+	}
+	return !e.deleted && b.bases[key].isPermanent()
+}
+
 // entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is reused.
 func (b *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
 	entry := patchedEntry((*buffer)[:0], b.bases[e.key], e.revision, e.difference)

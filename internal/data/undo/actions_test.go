@@ -73,7 +73,6 @@ func newLog(s *kv.State) *Log {
 	return &Log{
 		History:  s.History(),
 		Readable: func(key string) bool { return !strings.Contains(key, "secret") },
-		Wanted:   func(*kv.KeyChange) bool { return true },
 		Stop:     neverStop,
 	}
 }
@@ -107,7 +106,13 @@ func TestActions(t *testing.T) {
 		{"one revision", "0 al a/x/1= a/x/12=", "1 al +2 -0 a/x/*"},
 		{"no folder", "0 al key1= key2=", "1 al +2 -0 key*"},
 		{"puts and deletes", "0 al a/1=; 9 al -a/1 b/1=", "2 al +1 -1 *; 1 al +1 -0 a/1"},
-		{"series", "0 al a/1=; 2 al a/2=; 4 al a/x/3=", "1-3 al +3 -0 a/*"},
+		{"series", "0 al a/1=; 2 al a/2=; 4 al a/3=", "1-3 al +3 -0 a/*"},
+		{"writes in two folders", "0 al a/x/1=; 0 al a/y/1=; 0 al a/x/2=; 0 al a/y/2=", "2-4 al +2 -0 a/y/*; 1-3 al +2 -0 a/x/*"},
+		{"deletes in two folders", "0 al /a/x/1= /a/y/1=; 9 al -/a/x/; 9 al -/a/y/", "2-3 al +0 -2 /a/*; 1 al +2 -0 /a/*"},
+		{"a subfolder in between", "0 al a/1=; 0 al a/x/1=; 0 al a/2=", "3 al +1 -0 a/2; 2 al +1 -0 a/x/1; 1 al +1 -0 a/1"},
+		{"a longer key in between", "0 al a=; 9 al a=; 9 bo ab=; 9 al a=", "2-4 al +1 -0 a; 3 bo +1 -0 ab; 1 al +1 -0 a"},
+		{"a lock in between", "0 al a/1=; 0 bo a/lock=leased; 0 bo -a/lock; 0 al a/2=", "1-4 al +2 -0 a/*"},
+		{"a key gains and loses a lease", "0 al a=leased; 3 al a=; 6 al a=leased; 9 al -a", "3 al +1 -0 a; 2 al +1 -0 a"},
 		{"same key", "0 al a/1=1; 1 al a/1=2; 1 al a/1=3", "2-3 al +1 -0 a/1; 1 al +1 -0 a/1"},
 		{"new and existing keys", "0 al a/1=1; 9 al a/1=2; 9 al a/2=2", "2-3 al +2 -0 a/*; 1 al +1 -0 a/1"},
 		{"pause", "0 al a/1=; 3 al a/2=", "2 al +1 -0 a/2; 1 al +1 -0 a/1"},
@@ -116,7 +121,7 @@ func TestActions(t *testing.T) {
 		{"put, then delete", "0 al a/1=; 0 al -a/1", "2 al +0 -1 a/1; 1 al +1 -0 a/1"},
 		{
 			"other writers in between", "0 al a/1= a/2= a/3=; 9 al -a/1; 9 bo a/4=; 10 al -a/2; 10 al b/1=; 11 al -a/3; 11 bo a/5=",
-			"3-7 bo +2 -0 a/*; 2-6 al +0 -3 a/*; 5 al +1 -0 b/1; 1 al +3 -0 a/*",
+			"7 bo +1 -0 a/5; 2-6 al +0 -3 a/*; 5 al +1 -0 b/1; 3 bo +1 -0 a/4; 1 al +3 -0 a/*",
 		},
 		{
 			"key, then prefix", "0 al a/1= a/2= a/3=; 9 al -a/1; 9 al -a/",
@@ -149,15 +154,38 @@ func TestActions(t *testing.T) {
 	}
 }
 
-func TestLatestDelete(t *testing.T) {
-	const script = "0 al a/1= a/2= b/1= secret=; 10 al -b/1; 20 al -a/1; 21 al -a/2; " +
-		"30 al a/lock=leased; 40 al -a/lock; 50 al -secret"
-	eachLog(t, "script", script, func(t *testing.T, l *Log) {
-		for to, want := range map[int64]Range{7: {3, 4}, 3: {3, 3}, 2: {2, 2}, 1: {}} {
-			got, found, err := l.LatestDelete(to)
-			if got != want || found != (want != Range{}) || err != nil {
-				t.Errorf("up to %d: %v, %v, %v; want %v", to, got, found, err, want)
-			}
+func TestCandidates(t *testing.T) {
+	var routine string
+	for i := range 20 {
+		routine += fmt.Sprintf("; %d al job/%02d=; %[1]d al -job/%02d", 20+10*i, i)
+	}
+	for _, row := range []struct{ name, script, want, leased string }{
+		{"one", "0 al a/1= a/2= secret=; 9 al -a/1; 9 al -a/2; 20 al -secret", "1: 2-3", ""},
+		{"two", "0 al a/1= a/2=; 9 al -a/1; 20 al -a/2", "2: 3 2", ""},
+		{"the key is back", "0 al a/1= a/2=; 9 al -a/1; 20 al -a/2; 30 al a/2=", "1: 2", ""},
+		{"deleted twice", "0 al a=; 0 al -a; 0 al a=; 0 al -a", "1: 4", ""},
+		{"the latest delete had a lease", "0 al a=; 0 al -a; 0 al a=leased; 0 al -a", "0:", "a="},
+		{"the largest is the oldest", "0 al a/1= a/2=; 9 al -a/" + routine, "21: 42 40 38 36 34 32 30 28 26 2", ""},
+	} {
+		s := newState(t, row.script, false)
+		found, err := newLog(s).Candidates(viewAt(t, s, 0))
+		got := fmt.Sprint(found.Count, ":")
+		for _, a := range found.Shown {
+			got += " " + a.Change()
+		}
+		if leased := versionsText(t, found.Leased); err != nil || got != row.want || leased != row.leased {
+			t.Errorf("%s: got %q and %q, %v; want %q and %q", row.name, got, leased, err, row.want, row.leased)
+		}
+	}
+}
+
+// A range that is limited to its deletes brings back the newest value of each key.
+func TestBeforeDeletes(t *testing.T) {
+	eachLog(t, "script", "0 al a=1; 0 al -a; 0 al a=2 b=; 0 al -a", func(t *testing.T, l *Log) {
+		l.NoPuts = true
+		_, source, err := l.Before(Range{1, 4})
+		if got := versionsText(t, source); err != nil || got != "a=2" {
+			t.Errorf("got %q, %v", got, err)
 		}
 	})
 }
@@ -192,10 +220,9 @@ func TestBefore(t *testing.T) {
 		{"one revision", "0 al a=1 b=2; 9 al -a b=3 c=4; 20 al b=5", Range{2, 2}, "a=1 b=2>2 c>2"},
 		{"series", "0 al a/1=x a/2=y; 9 al -a/2; 9 al -a/1", Range{2, 3}, "a/1=x a/2=y"},
 		{"same key", "0 al a/1=1; 9 al a/1=2; 9 al a/2=; 9 al a/1=3; 9 al a/1=4", Range{2, 5}, "a/1=1>5 a/2>3"},
-		{"other writers in between", "0 al a/1=x a/2=y a/3=z; 9 al -a/1; 9 bo -a/2; 9 al a/4=; 9 al -a/3", Range{2, 5}, "a/1=x a/3=z"},
+		{"other writers in between", "0 al a=x b=y c=z; 9 al -a; 9 bo -b; 9 al d=; 9 al -c", Range{2, 5}, "a=x b=y c=z d>4"},
 		{"unreadable key", "0 al a=1 secret=2; 9 al -", Range{2, 2}, "a=1"},
-		// Otherwise, the result would show that the first revision has the same author and folder as the second.
-		{"unreadable first revision", "0 al a/secret=; 0 al a/1=", Range{1, 2}, ""},
+		{"unreadable first revision", "0 al a/secret=; 0 al a/1=", Range{1, 2}, "a/1>2"},
 	} {
 		eachLog(t, row.name, row.script, func(t *testing.T, l *Log) {
 			action, source, err := l.Before(row.action)

@@ -1,10 +1,13 @@
 // Package undo finds out what has happened to keys, and brings them back.
 //
-// A Log groups the changes in the history into actions. A Source provides older versions of keys: from before an
-// action, from a revision in the history, or from a backup. An Undo compares these versions with the store, and turns
-// the differences into a plan and into transactions. So undo and restore have the same rules, whatever the source.
+// A Log is a part of the history. A Source provides older versions of keys: from before a range of revisions, from a
+// revision in the history, or from a backup. An Undo compares these versions with the store, and turns the differences
+// into a plan and into transactions. So undo and restore have the same rules, whatever the source.
 //
-//	actions.go    what has happened
+//	log.go        the changes in a range of revisions
+//	summary.go    how many keys they affect, and where
+//	actions.go    the rows of pontoon history, each with the arguments that undo it
+//	lookup.go     the arguments for a user who has selected only keys
 //	selection.go  which keys are selected
 //	source.go     older versions of keys
 //	plan.go       what happens to each key

@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -47,6 +48,55 @@ func matches(parts []string, key string) bool {
 		_, rest, ok = strings.Cut(rest, parts[i])
 	}
 	return ok && strings.HasSuffix(rest, parts[last])
+}
+
+// names reports whether the key itself is selected, not just a prefix or a pattern that it matches.
+func (s Selection) names(key string) bool {
+	return slices.ContainsFunc(s, func(parts []string) bool { return len(parts) == 1 && parts[0] == key })
+}
+
+func isPrefix(parts []string) bool { return len(parts) == 2 && parts[1] == "" }
+
+// hasPattern reports whether s has anything other than keys and prefixes.
+func (s Selection) hasPattern() bool {
+	return slices.ContainsFunc(s, func(parts []string) bool { return len(parts) > 1 && !isPrefix(parts) })
+}
+
+// within returns the selected keys in a scope, which contains at least one of them. An empty s means all keys. If s has
+// a pattern, the scope must be a single key or all keys.
+func (s Selection) within(limit scope) (narrowed Selection) {
+	if limit.isKey {
+		return Selection{{limit.prefix}}
+	}
+	containsScope := func(parts []string) bool { return isPrefix(parts) && strings.HasPrefix(limit.prefix, parts[0]) }
+	if len(s) == 0 || slices.ContainsFunc(s, containsScope) {
+		return Selection{{limit.prefix, ""}}
+	}
+	for _, parts := range s {
+		if strings.HasPrefix(parts[0], limit.prefix) {
+			narrowed = append(narrowed, parts)
+		}
+	}
+	return narrowed
+}
+
+// query returns the options of the HTTP API that select these keys. It does not mix patterns with other options if it
+// can avoid that, because the command line does not accept such a mixture.
+func (s Selection) query() url.Values {
+	onlyPrefixes := !slices.ContainsFunc(s, func(parts []string) bool { return !isPrefix(parts) || parts[0] == "" })
+	oneKey := len(s) == 1 && len(s[0]) == 1
+	q := url.Values{}
+	for _, parts := range s {
+		switch {
+		case !onlyPrefixes && !oneKey && !strings.Contains(parts[0], "*"):
+			q.Add("match", strings.Join(parts, "*"))
+		case isPrefix(parts):
+			q.Add("prefix", parts[0])
+		default:
+			q.Add("key", parts[0])
+		}
+	}
+	return q
 }
 
 // Spans returns, for each pattern, the span that contains its keys. A client needs the right to read all of them.

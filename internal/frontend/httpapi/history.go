@@ -95,7 +95,8 @@ func (c *Call) checkProgress() error {
 
 const (
 	defaultActions = 30
-	maxTerms       = 16 // keys, prefixes and patterns of a selection; each key is compared with all of them
+	maxFilterBytes = 2 << 20 // in all items together, each of which repeats the filter
+	maxTerms       = 16      // keys, prefixes and patterns of a selection; each key is compared with all of them
 )
 
 // listChanges serves GET /v1/changes.
@@ -103,6 +104,9 @@ func (c *Call) listChanges() error {
 	limit := cmp.Or(c.opt.limit, defaultActions)
 	if limit > maxHistory {
 		return badRequest(fmt.Sprintf(`query option limit="%d": must be between 1 and %d`, limit, maxHistory))
+	}
+	if limit*len(c.r.URL.RawQuery) > maxFilterBytes {
+		return badRequest("the selection is too long for this many changes; lower the limit")
 	}
 	keys, err := c.selection()
 	if err != nil {
@@ -119,9 +123,6 @@ func (c *Call) listChanges() error {
 		log, err := c.changeLog(h, keys)
 		if err != nil {
 			return err
-		}
-		if c.opt.isOn(optRestorable) {
-			log = log.Restorable()
 		}
 		actions, err := log.Actions(cmp.Or(c.read.Revision, h.Revision()), limit)
 		if err != nil {
@@ -151,20 +152,15 @@ func (c *Call) changeLog(h kv.History, keys undo.Selection) (*undo.Log, error) {
 	if err := c.req.CheckRead(readable...); err != nil { // so that the request ends if the client loses a right
 		return nil, err
 	}
-	isReadable := func(key string) bool { return contains(readable, key) }
-	isWanted := func(change *kv.KeyChange) bool {
-		selected := len(keys) == 0 || keys.Has(change.Key)
-		return selected && c.opt.wantsEvent(change.Deleted)
-	}
-	return &undo.Log{History: h, Readable: isReadable, Wanted: isWanted, Stop: c.checkProgress}, nil
-}
-
-// wantsEvent reports whether the "events" option includes a delete, or a put.
-func (o *callOptions) wantsEvent(deleted bool) bool {
-	if deleted {
-		return !o.noDeletes
-	}
-	return !o.noPuts
+	return &undo.Log{
+		History:    h,
+		Readable:   func(key string) bool { return contains(readable, key) },
+		Keys:       keys,
+		NoPuts:     c.opt.noPuts || c.opt.isOn(optRestorable),
+		NoDeletes:  c.opt.noDeletes,
+		ListLeased: c.opt.isOn(optLeased),
+		Stop:       c.checkProgress,
+	}, nil
 }
 
 // contains reports whether a key is in one of the spans, which are ascending and disjoint.

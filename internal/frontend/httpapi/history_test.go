@@ -45,10 +45,11 @@ func TestListChanges(t *testing.T) {
 	h, _ := newChanged(t)
 	const expiry, deleted, written = "7 expiry +0 -1 b/leased", "6 app +0 -2 a/x/", "4-5 app +2 -0 a/x/"
 	for query, want := range map[string]string{
-		"limit=4":                 expiry + "; " + deleted + "; " + written + "; 3 root +1 -0 b/leased",
-		"limit=1":                 expiry,
+		"limit=4&leased":          expiry + "; " + deleted + "; " + written + "; 3 root +1 -0 b/leased",
+		"limit=1":                 deleted,
+		"limit=1&key=b/leased":    expiry,
 		"limit=1&revision=5":      written,
-		"events=delete":           expiry + "; " + deleted,
+		"events=delete&leased":    expiry + "; " + deleted,
 		"restorable":              deleted,
 		"prefix=a/x/":             deleted + "; " + written,
 		"key=a/x/2&match=*secret": "6 app +0 -1 a/x/2; 5 app +1 -0 a/x/2; 2 root +1 -0 b/secret",
@@ -65,7 +66,7 @@ func TestChangesOptions(t *testing.T) {
 	runScenario(t, addr, b, `
 		GET /v1/changes?limit=1&at=2026-01-02T14:00:11Z
 		200 = {"revision":9,"since":"2026-01-02T14:00:00Z","items":[{"first_revision":6,"last_revision":6,
-		  ... "time":"2026-01-02T14:00:10Z","last_time":"2026-01-02T14:00:10Z","by":"root","written":0,"deleted":4}]}
+		  ... "time":"2026-01-02T14:00:10Z","last_time":"2026-01-02T14:00:10Z","by":"root","written":0,"deleted":3,"undo":"change=6"}]}
 		  Kv-Revision: 9
 
 		GET /v1/changes?prefix=none

@@ -60,6 +60,7 @@ const (
 	optChange
 	optDryRun
 	optRestorable
+	optLeased
 	optBase
 
 	optIfMatch     // If-Match
@@ -359,6 +360,7 @@ var queryOptions = map[string]queryOption{
 	"overwrite":  flagOption(optOverwrite),
 	"delete":     flagOption(optDelete),
 	"dry_run":    flagOption(optDryRun),
+	"leased":     flagOption(optLeased),
 	"restorable": flagOption(optRestorable),
 	"base":       idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
 

@@ -58,8 +58,10 @@ func (c *Call) newUndo() (*undoCall, error) {
 	if err := c.checkUndoOptions(keys); err != nil {
 		return nil, err
 	}
-	if err := c.req.CheckRead(keys.Spans()...); err != nil {
-		return nil, err
+	if !c.opt.has(optChange) { // a change has only the keys that the client may read
+		if err := c.req.CheckRead(keys.Spans()...); err != nil {
+			return nil, err
+		}
 	}
 
 	u := &undoCall{c: c, keys: keys, timeout: c.req.Deadline.Sub(c.start)}
@@ -80,6 +82,8 @@ func (c *Call) checkUndoOptions(keys undo.Selection) error {
 	switch {
 	case len(keys) == 0 && !o.has(optChange):
 		return badRequest("select a change, or keys, prefixes or patterns; match=* selects all keys")
+	case len(keys) == 0 && o.change.First < o.change.Last:
+		return badRequest("a range of revisions includes the changes of all clients, so select keys, prefixes or patterns")
 	case o.has(optBase) && o.base < max(c.read.Revision, o.change.Last):
 		return badRequest("query option base must not be lower than revision or change")
 	case o.has(optEvents) && !o.has(optChange):

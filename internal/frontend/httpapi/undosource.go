@@ -27,7 +27,7 @@ import (
 //	restore=true       in its body, which is a backup
 //	revision or at     at that moment                        from before that moment
 //	change             before that change                    from before that change
-//	none of these      before the latest delete of the keys  with a key that was gone when the history started
+//	none of these      before the change that lookUp finds   with a key that was gone when the history started
 
 // prepare sets the base, and returns the source. Neither keeps the history in memory.
 func (u *undoCall) prepare() (undo.Source, error) {
@@ -56,7 +56,7 @@ func (u *undoCall) prepare() (undo.Source, error) {
 	case c.opt.has(optChange):
 		return u.fromChange(state.History())
 	}
-	return u.fromLatestDelete(state)
+	return u.lookUp(state)
 }
 
 // view returns the store at a revision, or at the current one if revision is 0.
@@ -120,8 +120,15 @@ func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
 	case change.Last > h.Revision():
 		return nil, futureRevision(change.Last, h.Revision())
 	case change.First > h.Compacted():
-		return u.beforeAction(h, change)
+		log, err := u.c.changeLog(h, u.keys)
+		if err != nil {
+			return nil, err
+		}
+		return u.before(log, change)
 	case len(u.keys) > 0 && !u.c.opt.has(optBase):
+		if err := u.c.req.CheckRead(u.keys.Spans()...); err != nil {
+			return nil, err
+		}
 		return u.fromBackupAtRevision(h, change.First-1)
 	}
 	failure := beyondHistory(h)
@@ -129,16 +136,11 @@ func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
 	return nil, failure
 }
 
-// beforeAction returns the keys before an action that is in the history.
-func (u *undoCall) beforeAction(h kv.History, action undo.Range) (source undo.Source, err error) {
-	log, err := u.c.changeLog(h, u.keys)
-	if err != nil {
-		return nil, err
-	}
-	u.Plan.Revision = action.First - 1
-	u.Plan.Time = h.Time(u.Plan.Revision)
-	u.room = new(h.Room(action.First))
-	u.Plan.Change, source, err = log.Before(action)
+// before returns the keys of a log as they were before a range of revisions that is in the history.
+func (u *undoCall) before(log *undo.Log, change undo.Range) (source undo.Source, err error) {
+	u.Plan.Revision = change.First - 1
+	u.Plan.Time = log.History.Time(u.Plan.Revision)
+	u.Plan.Change, source, err = log.Before(change)
 	if u.Plan.Change != nil && log.MayStartEarlier(u.Plan.Change) {
 		u.warn("The history may have dropped the beginning of this change. " +
 			"To get those keys from a backup, use pontoon undo --prefix P --to TIME, with an earlier time.")
@@ -146,30 +148,74 @@ func (u *undoCall) beforeAction(h kv.History, action undo.Range) (source undo.So
 	return source, err
 }
 
-// fromLatestDelete returns the keys before the latest delete of any selected key. The plan is empty if there was none.
-func (u *undoCall) fromLatestDelete(state *kv.State) (undo.Source, error) {
-	u.c.opt.noPuts = true // a transaction that deleted keys may also have written some
-	h := state.History()
-	log, err := u.c.changeLog(h, u.keys)
+// lookUp finds the change to undo for a request that selects only keys. It never chooses among several.
+func (u *undoCall) lookUp(state *kv.State) (undo.Source, error) {
+	log, err := u.c.changeLog(state.History(), u.keys)
 	if err != nil {
 		return nil, err
 	}
-	action, found, err := log.LatestDelete(u.Base.Revision())
-	if err != nil {
-		return nil, err
-	}
-	if found {
-		return u.beforeAction(h, action)
-	}
-
-	if h.Compacted() > 0 {
-		source, err := u.fromDeleteBeforeHistory(state)
-		if !errors.Is(err, errNoBackup) {
-			return source, err
+	if len(u.keys) == 1 && len(u.c.opt.watchKeys) == 1 {
+		revision, err := log.LatestChange(u.Base.Revision())
+		if err != nil {
+			return nil, err
+		}
+		if revision > 0 {
+			return u.beforeLatestChange(log, revision)
 		}
 	}
+	return u.fromCandidates(state, log)
+}
+
+// beforeLatestChange returns a single key before its latest change. If that change created the key, the user may not
+// know it, so the key is deleted only with delete=true.
+func (u *undoCall) beforeLatestChange(log *undo.Log, revision int64) (undo.Source, error) {
+	source, err := u.before(log, undo.Range{First: revision, Last: revision})
+	now, _ := u.Base.Get(u.c.opt.watchKeys[0])
+	if err != nil || now.CreateRevision != revision || u.Delete {
+		return source, err
+	}
+	u.Overwrite = false // it would delete the key too
+	return func(visit func(*undo.Version) error) error { return visit(&undo.Version{Key: now.Key}) }, nil
+}
+
+// fromCandidates returns the keys before the only delete that can be meant. If there are several, the plan only lists
+// them. If there is none, it uses a backup if that has such a delete.
+func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, error) {
+	found, err := log.Candidates(u.Base)
+	if err != nil {
+		return nil, err
+	}
+	if h := state.History(); h.Compacted() > 0 {
+		if found.Count == 0 {
+			source, err := u.fromDeleteBeforeHistory(state)
+			if !errors.Is(err, errNoBackup) {
+				return source, err
+			}
+		}
+		u.warnOfOlderChanges(h)
+	}
+
 	u.Plan.Revision = u.Base.Revision()
+	switch {
+	case found.Count == 0:
+		return found.Leased, nil
+	case found.Count == 1:
+		return u.before(found.Log, found.Range)
+	case u.Apply != nil:
+		return nil, badRequest(fmt.Sprintf("%d deletes could be meant; GET /v1/undo lists them", found.Count))
+	}
+	u.Plan.Candidates = found.Shown
+	u.Plan.CandidateCount = found.Count
 	return func(func(*undo.Version) error) error { return nil }, nil
+}
+
+func (u *undoCall) warnOfOlderChanges(h kv.History) {
+	start := fmt.Sprint("revision ", h.Compacted()+1)
+	if t := h.FirstTime(); !t.IsZero() {
+		start += " (" + t.Format(time.RFC3339) + ")"
+	}
+	u.warn("The history begins at %s. To look for earlier deletes in the backups, "+
+		"use pontoon undo --prefix P --to TIME, with a time before the delete.", start)
 }
 
 // fromDeleteBeforeHistory returns the newest backup with a selected key that was deleted before the history started.

@@ -1,0 +1,148 @@
+package undo
+
+import (
+	"slices"
+	"strings"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+)
+
+// Log is the part of a history that a client asks for.
+type Log struct {
+	History kv.History
+	// Readable reports whether the client may read a key. Other keys affect no result, not even which revisions form a
+	// row.
+	Readable func(key string) bool
+	Keys     Selection // empty for all keys
+
+	NoPuts, NoDeletes bool
+
+	// ListLeased makes Actions include all keys with leases, not only those that Keys names. An undo skips such keys,
+	// and a busy lock would crowd out all other changes.
+	ListLeased bool
+
+	Stop func() error // called for each revision; if it returns an error, the method fails
+}
+
+// Range is a range of revisions, including both ends.
+type Range struct{ First, Last int64 }
+
+// backward calls visit for each revision in a range, newest first, until it returns false. The revisions have only the
+// changes that the client may read; those without any are skipped.
+func (l *Log) backward(within Range, visit func(*kv.Revision) bool) error {
+	for r := range l.History.Backward(within.Last) {
+		if r.Number < within.First {
+			break
+		}
+		if err := l.Stop(); err != nil {
+			return err
+		}
+		keep(r, func(c *kv.KeyChange) bool { return l.Readable(c.Key) })
+		if len(r.Changes) > 0 && !visit(r) {
+			break
+		}
+	}
+	return nil
+}
+
+// keep removes the changes for which f returns false.
+func keep(r *kv.Revision, f func(*kv.KeyChange) bool) {
+	kept := r.Changes[:0]
+	for i := range r.Changes {
+		if f(&r.Changes[i]) {
+			kept = append(kept, r.Changes[i])
+		}
+	}
+	r.Changes = kept
+}
+
+// selects reports whether a change has a selected key and a selected type.
+func (l *Log) selects(c *kv.KeyChange) bool {
+	if c.Deleted && l.NoDeletes || !c.Deleted && l.NoPuts {
+		return false
+	}
+	return len(l.Keys) == 0 || l.Keys.Has(c.Key)
+}
+
+// Before returns a summary of the selected changes in a range, and their keys as they were before the first of these
+// changes. With NoPuts, each key is as it was before its last delete instead. The summary is nil if there are no changes.
+func (l *Log) Before(within Range) (*api.Action, Source, error) {
+	var all summary
+	old := oldVersions{keepLatest: l.NoPuts}
+	err := l.backward(within, func(r *kv.Revision) bool {
+		keep(r, l.selects)
+		if len(r.Changes) > 0 {
+			all.prepend(r, l.History.Time(r.Number))
+			old.goBack(r, r.Number == within.First)
+		}
+		return true
+	})
+	if err != nil || len(old.versions) == 0 {
+		return nil, fromSlice(nil), err
+	}
+
+	action := all.action()
+	action.Undo = l.query(&action)
+	return &action, fromUnsorted(old.versions), nil
+}
+
+func fromUnsorted(versions []Version) Source {
+	slices.SortFunc(versions, func(a, b Version) int { return strings.Compare(a.Key, b.Key) })
+	return fromSlice(versions)
+}
+
+// query returns the query for /v1/undo that selects the changes of l in the revisions of an action.
+func (l *Log) query(a *api.Action) string {
+	q := l.Keys.query()
+	q.Set("change", a.Change())
+	switch {
+	case l.NoPuts:
+		q.Set("events", api.EventDelete)
+	case l.NoDeletes:
+		q.Set("events", api.EventPut)
+	}
+	return q.Encode()
+}
+
+// oldVersions collects the versions of keys before a range, from its last revision to its first.
+type oldVersions struct {
+	keepLatest bool // only the latest change of each key counts
+	versions   []Version
+	index      map[string]int // positions in versions
+}
+
+// goBack records the versions before the changes of a revision. No key is looked up after the range's first revision,
+// so its keys are not indexed. That halves the memory for a single huge delete.
+func (o *oldVersions) goBack(r *kv.Revision, isFirst bool) {
+	if o.index == nil {
+		o.index = map[string]int{}
+		o.versions = make([]Version, 0, len(r.Changes))
+	}
+	for i := range r.Changes {
+		v := versionBefore(&r.Changes[i], r.Number)
+		at, changedAgain := o.index[v.Key]
+		switch {
+		case !changedAgain:
+			if !isFirst {
+				o.index[v.Key] = len(o.versions)
+			}
+			o.versions = append(o.versions, v)
+		case !o.keepLatest:
+			v.ReplacedBy = o.versions[at].ReplacedBy
+			o.versions[at] = v
+		}
+	}
+}
+
+// versionBefore returns the version that a change at the given revision replaced or deleted.
+func versionBefore(c *kv.KeyChange, revision int64) Version {
+	v := Version{Key: c.Key}
+	if before, existed := c.Before(); existed {
+		v = versionOf(&before)
+	}
+	if !c.Deleted {
+		v.ReplacedBy = revision
+	}
+	return v
+}

@@ -1,0 +1,99 @@
+package undo
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+)
+
+// This file finds the arguments for an undo when the user has selected only keys.
+
+// LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none.
+func (l *Log) LatestChange(to int64) (revision int64, err error) {
+	err = l.backward(Range{Last: to}, func(r *kv.Revision) bool {
+		keep(r, l.selects)
+		if len(r.Changes) > 0 {
+			revision = r.Number
+		}
+		return revision == 0
+	})
+	return revision, err
+}
+
+// shownCandidates is how many of the largest candidates are listed, and how many of the newest.
+const shownCandidates = 5
+
+// Candidates are the rows that contain the latest delete of a selected key that is still missing.
+type Candidates struct {
+	Count int
+	Shown []api.Action // the largest and the newest ones, newest first
+	// If Count is 1, Log.Before(Range) undoes the candidate.
+	Log   *Log
+	Range Range
+	// Leased has the missing keys that had a lease, without their values. Their deletes are not candidates.
+	Leased Source
+}
+
+// Candidates returns the deletes that a user may want to undo in base. It reads the whole history.
+func (l *Log) Candidates(base *kv.View) (Candidates, error) {
+	deletes := *l
+	deletes.NoPuts = true
+	revisions, leased, err := deletes.latestDeletes(base)
+	c := Candidates{Leased: fromUnsorted(leased)}
+	if err != nil || len(revisions) == 0 {
+		return c, err
+	}
+
+	g := grouper{log: &deletes, rowsLeft: math.MaxInt, marked: revisions, emit: c.add}
+	err = g.run(base.Revision())
+	return c, err
+}
+
+// latestDeletes finds the latest delete of each key that is missing in base. It returns the revisions of those that an
+// undo can reverse, and the keys of the others.
+func (l *Log) latestDeletes(base *kv.View) (revisions map[int64]bool, leased []Version, err error) {
+	revisions = map[int64]bool{}
+	seen := map[uint64]bool{} // hashes of keys
+	err = l.backward(Range{Last: base.Revision()}, func(r *kv.Revision) bool {
+		keep(r, l.selects)
+		for _, c := range r.Changes {
+			hash := xxhash.Sum64String(c.Key)
+			if _, exists := base.Get(c.Key); exists || seen[hash] {
+				continue
+			}
+			seen[hash] = true
+			if c.Leased() {
+				leased = append(leased, Version{Key: strings.Clone(c.Key), Exists: true, Leased: true})
+			} else {
+				revisions[r.Number] = true
+			}
+		}
+		return true
+	})
+	return revisions, leased, err
+}
+
+// add adds a row if it is a candidate.
+func (c *Candidates) add(r *row) {
+	if !r.marked {
+		return
+	}
+	c.Count++
+	c.Log = r.selection()
+	c.Range = Range{r.FirstRevision, r.LastRevision}
+
+	c.Shown = append(c.Shown, r.action())
+	slices.SortFunc(c.Shown, newestFirst)
+	if len(c.Shown) > 2*shownCandidates {
+		older := c.Shown[shownCandidates:]
+		slices.SortStableFunc(older, func(a, b api.Action) int { return cmp.Compare(b.Deleted, a.Deleted) })
+		c.Shown = c.Shown[:2*shownCandidates]
+		slices.SortFunc(c.Shown, newestFirst)
+	}
+}
