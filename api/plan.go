@@ -67,6 +67,10 @@ type Plan struct {
 	Keep      PlanKeys `json:"keep"`      // changed since, without overwrite=true
 	Leased    PlanKeys `json:"leased"`    // skipped, because they have a lease or had one at Revision
 
+	// Values has the values of the first 20 keys in each of Create, Overwrite and Delete, up to 128 KiB for each group.
+	// It omits a key if the key or one of its values is not UTF-8, or does not fit.
+	Values []PlanValue `json:"values,omitempty"`
+
 	NotAtomic bool     `json:"not_atomic,omitempty"` // the plan is too large for one transaction
 	Warnings  []string `json:"warnings,omitempty"`   // sentences that the user should read before applying the plan
 }
@@ -81,6 +85,13 @@ type Fallback struct {
 
 // Changes returns the number of keys that the plan writes or deletes.
 func (p *Plan) Changes() int { return p.Create.Count + p.Overwrite.Count + p.Delete.Count }
+
+// PlanValue shows how a [Plan] changes the value of a key.
+type PlanValue struct {
+	Key      string  `json:"key"`
+	Current  *string `json:"current,omitempty"`  // nil if the plan creates the key
+	Restored *string `json:"restored,omitempty"` // nil if the plan deletes the key
+}
 
 // PlanKeys is a group of keys in a [Plan].
 type PlanKeys struct {

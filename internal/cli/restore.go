@@ -212,6 +212,7 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 		return nil
 	})
 
+	p.Plan.Values = nil // they are only digests
 	return p.Plan, writes, r.title(tokens), err
 }
 

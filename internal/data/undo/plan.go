@@ -18,6 +18,7 @@ import (
 	"bytes"
 	"cmp"
 	"strings"
+	"unicode/utf8"
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
@@ -33,10 +34,17 @@ type Planner struct {
 	Leases bool
 
 	listed map[*api.PlanKeys]int // bytes
+	shown  map[*api.PlanKeys]int // bytes in Plan.Values
 }
 
 // maxListedBytes limits the keys that a group of a plan lists.
 const maxListedBytes = 256 << 10
+
+// These limits on Plan.Values apply to each group, so that many created keys do not hide an overwritten one.
+const (
+	maxValueKeys   = 20
+	maxValuesBytes = 128 << 10
+)
 
 // Add compares an old version of a key with its current entry, which is zero if the key is missing. It reports whether
 // the plan changes the key.
@@ -48,7 +56,35 @@ func (p *Planner) Add(old *Version, now *kv.Entry) (changes bool) {
 
 	group := p.groupFor(old, now)
 	p.list(group, old.Key, cmp.Or(old.ModRevision, now.ModRevision))
-	return group != &p.Plan.Leased && group != &p.Plan.Keep
+	if group == &p.Plan.Leased || group == &p.Plan.Keep {
+		return false
+	}
+	p.showValues(group, old, now)
+	return true
+}
+
+// showValues adds the values of a group's latest key to the plan, if they are text and there is space.
+func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *kv.Entry) {
+	size := len(old.Key) + len(old.Value) + len(now.Value)
+	if group.Count > maxValueKeys || p.shown[group]+size > maxValuesBytes {
+		return
+	}
+	if !utf8.ValidString(old.Key) || !utf8.Valid(old.Value) || !utf8.Valid(now.Value) {
+		return
+	}
+	if p.shown == nil {
+		p.shown = map[*api.PlanKeys]int{}
+	}
+	p.shown[group] += size
+
+	value := api.PlanValue{Key: strings.Clone(old.Key)}
+	if now.ModRevision != 0 {
+		value.Current = new(string(now.Value))
+	}
+	if old.Exists {
+		value.Restored = new(string(old.Value))
+	}
+	p.Plan.Values = append(p.Plan.Values, value)
 }
 
 // groupFor decides what happens to a key that differs from its old version.
