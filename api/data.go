@@ -225,6 +225,9 @@ type Imported struct {
 	Skipped  int64 `json:"skipped"` // lines that had expired; with mode=create also keys that existed
 	Revision int64 `json:"revision"`
 
+	// FirstRevision is the revision of the first key that an undo changed. It is zero for an import.
+	FirstRevision int64 `json:"first_revision,omitempty"`
+
 	Tokens *RestoredTokens `json:"tokens,omitempty"` // only if a backup has unexpired tokens that the cluster lacked
 }
 

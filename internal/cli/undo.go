@@ -299,12 +299,45 @@ func describeResult(done api.Imported) string {
 	case done.Deleted > 1:
 		clauses = append(clauses, countKeys(done.Deleted)+" were deleted")
 	}
+	if len(clauses) == 0 {
+		return "Another client has already made these changes."
+	}
 	return strings.Join(clauses, ", and ") + "."
 }
 
+// howToReverse returns the sentence with the command that reverses an applied plan.
 func (u *undoRequest) howToReverse(p *api.Plan, done api.Imported) string {
-	if p.NotAtomic {
-		return "To reverse this, undo the resulting rows in pontoon history."
+	args := []string{"undo", "--change", fmt.Sprint(done.Revision)}
+	switch {
+	case done.Put+done.Deleted == 0:
+		return "There is nothing to reverse."
+	case done.FirstRevision < done.Revision:
+		args = []string{"undo", "--change", fmt.Sprintf("%d-%d", done.FirstRevision, done.Revision)}
+		args = append(args, u.reversalSelection(p)...)
 	}
-	return "To reverse this, run: " + u.commandLine("undo", "--change", fmt.Sprint(done.Revision))
+	text := "To reverse this, run: " + u.commandLine(args...)
+	if p.NotAtomic {
+		text += "\nThat reversal may include other clients' changes, so check its plan."
+	}
+	return text
+}
+
+// reversalSelection returns the flags that select all keys of a plan. Other clients may have written between the
+// transactions of a large plan, so its selection is no wider than the user's.
+func (u *undoRequest) reversalSelection(p *api.Plan) []string {
+	if selection := u.selectionFlags(); p.NotAtomic && len(selection) > 0 {
+		return selection
+	}
+	return []string{"--match", "*"}
+}
+
+// selectionFlags returns the selection as flags that both undo and restore accept.
+func (u *undoRequest) selectionFlags() (args []string) {
+	for _, prefix := range u.query["prefix"] {
+		args = append(args, "--prefix", prefix)
+	}
+	for _, pattern := range slices.Concat(u.query["key"], u.query["match"]) {
+		args = append(args, "--match", pattern)
+	}
+	return args
 }

@@ -182,23 +182,11 @@ func (h History) Excess(allowance int64) int64 {
 	return start - 1
 }
 
-// Room returns by how many bytes the data and the history can grow before a revision is dropped for lack of memory.
-func (h History) Room(revision int64) int64 {
-	room := h.limits.Total - h.data
-	for p := range h.periods() {
-		if p.last < revision {
-			break
-		}
-		room -= p.bytes
-	}
-	return room
-}
-
 // period is a part of the history whose memory can only be freed as a whole: a recent revision, or a block.
 type period struct {
-	first, last int64 // revisions
-	bytes       int64
-	peakData    int64 // about the largest State.Memory during the period
+	first    int64 // revision
+	bytes    int64
+	peakData int64 // about the largest State.Memory during the period
 }
 
 // periods returns all periods of the history, newest first.
@@ -212,14 +200,14 @@ func (h *History) periods() iter.Seq[period] {
 			if i > 0 && h.events[i-1].revision == e.revision {
 				continue
 			}
-			if !yield(period{first: e.revision, last: e.revision, bytes: bytes, peakData: data}) {
+			if !yield(period{first: e.revision, bytes: bytes, peakData: data}) {
 				return
 			}
 			bytes = 0
 		}
 		for i := h.archive.len() - 1; i >= 0; i-- {
 			b := h.archive.block(i)
-			if !yield(period{b.first, b.last, b.size(), b.peakData}) {
+			if !yield(period{b.first, b.size(), b.peakData}) {
 				return
 			}
 		}

@@ -6,7 +6,8 @@ import "pontoon/internal/data/kv"
 //
 // The plan depends only on the source, the options and the base revision. So a member stores nothing between showing a
 // plan and applying it: it computes the same plan again. Each transaction has the condition that its keys are still as
-// they were at the base, so it never overwrites a change that the user has not seen.
+// they were at the base, so it never overwrites a change that the user has not seen. With Overwrite, the user has
+// agreed to lose the newer values of these keys, so the only condition is that none of them has gained a lease.
 type Undo struct {
 	Planner
 	Base *kv.View // the store that the versions are compared with
@@ -21,9 +22,6 @@ type Undo struct {
 	// Apply executes a transaction. It is nil if only the plan is wanted. Plan.NotAtomic is set before it is called for
 	// the first of several transactions.
 	Apply func(*kv.Txn) error
-
-	// Bytes is the approximate size of all transactions so far.
-	Bytes int64
 
 	txn           kv.Txn
 	bytes, memory int64 // of txn, even if it is not built
@@ -62,17 +60,23 @@ func (u *Undo) add(old *Version) error {
 			return err
 		}
 	}
-	u.Bytes += size
 	u.bytes += size
 	u.memory += size + opMemory
 	if u.Apply == nil {
 		return nil
 	}
 
-	unchanged := kv.Compare{Key: old.Key, Target: kv.TargetModRevision, Op: kv.Equal, Number: now.ModRevision}
-	u.txn.If = append(u.txn.If, unchanged)
+	u.txn.If = append(u.txn.If, u.condition(old.Key, now.ModRevision))
 	u.txn.Then = append(u.txn.Then, old.op())
 	return u.Reserve(int(size + opMemory))
+}
+
+// condition returns the comparison that must hold to change a key that had modRevision at the base.
+func (u *Undo) condition(key string, modRevision int64) kv.Compare {
+	if u.Overwrite {
+		return kv.Compare{Key: key, Target: kv.TargetLease, Op: kv.Equal, Number: 0}
+	}
+	return kv.Compare{Key: key, Target: kv.TargetModRevision, Op: kv.Equal, Number: modRevision}
 }
 
 // op returns the operation that brings the version back.
@@ -87,6 +91,7 @@ func (v *Version) op() kv.TxnOp {
 func (u *Undo) flush() error {
 	txn := u.txn
 	txn.CountsOnly = true
+	txn.SeparateRevisions = true // Kubernetes resumes a watch after the revision of the last key that it received
 	u.txn = kv.Txn{}
 	u.bytes = 0
 	u.memory = 0

@@ -20,7 +20,6 @@ type undoCall struct {
 	undo.Undo
 	c    *Call
 	keys undo.Selection // empty if the request selects all keys of a change
-	room *int64         // see kv.History.Room; nil unless the keys come from the history
 
 	timeout  time.Duration // for each transaction
 	reserved int           // bytes of memory for the current transaction
@@ -99,17 +98,7 @@ func (u *undoCall) run() error {
 	if err != nil {
 		return err
 	}
-	if err := u.Run(source); err != nil {
-		return err
-	}
-
-	// A key that comes back needs memory twice: in the data, and as a change in the history.
-	if u.room != nil && u.Bytes > 0 && 2*u.Bytes > *u.room {
-		u.warn("This undo may push the old values out of the history, because memory is short. Keys that it does not "+
-			"bring back, for example after an interruption, could then be lost. "+
-			"To be safe, first run: pontoon backup --revision %d FILE", u.Plan.Revision)
-	}
-	return nil
+	return u.Run(source)
 }
 
 func (u *undoCall) warn(format string, args ...any) {
@@ -146,6 +135,9 @@ func (u *undoCall) apply(txn *kv.Txn) error {
 	}
 	if !res.Txn.Succeeded {
 		return errChangedSincePlan
+	}
+	if changed := res.Txn.Put + res.Txn.Deleted; changed > 0 && u.done.FirstRevision == 0 {
+		u.done.FirstRevision = res.Revision - changed + 1
 	}
 	u.done.Put += res.Txn.Put
 	u.done.Deleted += res.Txn.Deleted

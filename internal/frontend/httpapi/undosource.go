@@ -109,7 +109,6 @@ func (u *undoCall) fromMoment(state *kv.State) (undo.Source, error) {
 	}
 	u.Plan.Revision = revision
 	u.Plan.Time = h.Time(revision)
-	u.room = new(h.Room(revision + 1))
 	return u.complete(undo.FromView(old, u.keys)).Changed(u.Base, u.Stop)
 }
 

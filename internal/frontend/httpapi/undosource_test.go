@@ -291,13 +291,6 @@ func TestPlanWarnsOfShortHistory(t *testing.T) {
 	var p api.Plan
 	askJSON(t, h, "GET", "/v1/undo?prefix=big/", "", http.StatusOK, &p, strings.TrimSpace(asRoot))
 
-	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 500_000, Recent: kv.MaxRecentBytes}})
-	for _, query := range []string{"prefix=big/", fmt.Sprint("prefix=big/&revision=", p.Revision)} {
-		if got := planWarnings(t, h, query); !strings.Contains(got, fmt.Sprint("pontoon backup --revision ", p.Revision)) {
-			t.Errorf("%s, with little memory: warnings %q", query, got)
-		}
-	}
-
 	b.do(kv.Command{Op: kv.OpDropHistory, Revision: p.Change.FirstRevision})
 	if got := planWarnings(t, h, "prefix=big/"); !strings.Contains(got, "may have dropped the beginning") {
 		t.Errorf("without the first delete: warnings %q", got)
