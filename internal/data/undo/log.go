@@ -107,7 +107,7 @@ func (l *Log) query(a *api.Action) string {
 
 // oldVersions collects the versions of keys before a range, from its last revision to its first.
 type oldVersions struct {
-	keepLatest bool // only the latest change of each key counts
+	keepLatest bool // use the latest version of each key that had no lease
 	versions   []Version
 	index      map[string]int // positions in versions
 }
@@ -128,7 +128,7 @@ func (o *oldVersions) goBack(r *kv.Revision, isFirst bool) {
 				o.index[v.Key] = len(o.versions)
 			}
 			o.versions = append(o.versions, v)
-		case !o.keepLatest:
+		case !o.keepLatest || o.versions[at].Leased:
 			v.ReplacedBy = o.versions[at].ReplacedBy
 			o.versions[at] = v
 		}

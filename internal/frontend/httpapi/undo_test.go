@@ -182,10 +182,21 @@ func TestUndoLatestDelete(t *testing.T) {
 		GET /a/expired
 		404
 
+		# The member does not choose between two deletes.
 		GET /v1/undo?prefix=a/
+		200 ~ "candidate_count":2,"create":{"count":0},
+
+		POST /v1/undo?prefix=a/
+		400 bad_request ~ 2 deletes could be meant
+
+		GET /v1/undo?prefix=a/released
+		200 ~ "leased":{"count":1,"items":[{"key":"a/released"}]}
+
+		GET /v1/undo?prefix=a/1&prefix=a/2
 		200 = {"revision":5,"time":"2026-01-02T14:00:10Z","base":12,"change":{"first_revision":6,"last_revision":6,
 		  ... "time":"2026-01-02T14:00:20Z","last_time":"2026-01-02T14:00:20Z","by":"root","written":0,"deleted":2,
-		  ... "prefix":"a/"},"create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"overwrite":{"count":0},
+		  ... "prefix":"a/","undo":"change=6\u0026events=delete\u0026prefix=a%2F1\u0026prefix=a%2F2"},
+		  ... "create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"overwrite":{"count":0},
 		  ... "delete":{"count":0},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},"leased":{"count":0}}
 
 		GET /v1/undo?prefix=c/
@@ -195,7 +206,7 @@ func TestUndoLatestDelete(t *testing.T) {
 		DELETE /v1/kv/a/2
 		204
 
-		POST /v1/undo?prefix=a/&base=12
+		POST /v1/undo?prefix=a/1&prefix=a/2&base=12
 		200 = {"put":1,"deleted":0,"skipped":0,"revision":14}
 
 		GET /a/1
@@ -209,23 +220,45 @@ func TestUndoLatestDelete(t *testing.T) {
 	`)
 }
 
+// A single key goes back to its previous value, but is deleted only on request.
+func TestUndoKey(t *testing.T) {
+	_, b, addr := serveReference(t)
+	b.do(put("old", "good"), put("old", "better"), put("old", "wrong"), put("new", "v"))
+	runScenario(t, addr, b, `
+		POST /v1/undo?key=old
+		200 ~ "put":1,
+
+		GET /old
+		200 = better
+
+		POST /v1/undo?key=new&overwrite
+		200 ~ "put":0,"deleted":0,
+
+		POST /v1/undo?key=new&delete
+		200 ~ "put":0,"deleted":1,
+	`)
+}
+
 func TestUndoChange(t *testing.T) {
 	_, b, addr := serveReference(t)
 	b.do(at(0, put("a/1", "good")), at(0, put("a/2", "good")),
 		at(10, put("a/1", "bad")), at(10, put("b/1", "other")), at(11, put("a/2", "bad")), at(11, put("a/3", "bad")),
 		at(20, put("a/2", "fixed")))
 	runScenario(t, addr, b, `
-		POST /v1/undo?change=3-6&dry_run
+		POST /v1/undo?change=3-6&prefix=a/&dry_run
 		200 ~ "overwrite":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"delete":{"count":1,"items":[
 		  ... {"key":"a/3","mod_revision":6}]},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},
+
+		POST /v1/undo?change=3-6
+		400 bad_request ~ select keys
 
 		GET /v1/undo?change=3-6&key=a/3
 		200 ~ "overwrite":{"count":0},"delete":{"count":1,
 
-		GET /v1/undo?change=3-6&events=delete
+		GET /v1/undo?change=3-6&prefix=a/&events=delete
 		200 ~ "base":7,"create":{"count":0},"overwrite":{"count":0},"delete":{"count":0},
 
-		POST /v1/undo?change=3-6&base=7
+		POST /v1/undo?change=3-6&prefix=a/&base=7
 		200 = {"put":1,"deleted":1,"skipped":0,"revision":8}
 
 		GET /a/1
@@ -325,7 +358,7 @@ func TestUndoNeedsOnlyTheKeys(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	b.do(deletePrefix(""))
 	for query, want := range map[string]int{"match=a/*1": 200, "key=a/1": 200, "match=*1": 403, "prefix=a/&key=b/secret": 403} {
-		for _, source := range []string{"", "&revision=2", "&change=4"} {
+		for _, source := range []string{"", "&revision=2"} {
 			for _, method := range []string{"GET", "POST"} {
 				a := ask(t, h, method, "/v1/undo?"+query+source, "", "Authorization: Bearer ptn_app_s")
 				if a.Status != want || !json.Valid([]byte(a.Body)) && want == 200 {
@@ -344,18 +377,19 @@ func addReader(b *securedReference) {
 	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "reader", Hash: sha256.Sum256([]byte("s")), Rights: rights}})
 }
 
-// Without a selection, the undo of a change includes only the keys that the client may read.
+// The undo of a change includes only the keys that the client may read.
 func TestUndoChangeWithFewRights(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	addReader(b)
 	b.do(deletePrefix(""))
-	const onlyA1 = `~"deleted":1,"key":"a/1"},"create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},` +
+	const onlyA1 = `~"deleted":1,"key":"a/1","undo":"change=4"},"create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},` +
 		`"overwrite":{"count":0},"delete":{"count":0},"keep":{"count":0},"leased":{"count":0}}`
 	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
 		{call: "GET /v1/undo?change=2", headers: asReader, status: 200, text: `~"base":4,"create":{"count":0},"overwrite":{"count":0}`},
 		{call: "GET /v1/undo?change=4", headers: asReader, status: 200, text: onlyA1},
 		{call: "POST /v1/undo?change=4", headers: asReader, status: 403, code: api.CodeForbidden},
 		{call: "POST /v1/undo?change=4", headers: asApp, status: 200, text: `{"put":1,"deleted":0,"skipped":0,"revision":5}`},
+		{call: "POST /v1/undo?change=3-4&match=*&events=delete", headers: asApp, status: 200, text: `~"put":0,"deleted":0,"skipped":0`},
 		{call: "GET /b/secret", headers: asRoot, status: 404},
 	})
 }
