@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"os"
 	"regexp"
@@ -102,12 +103,29 @@ func connectionArgs(f *pflag.FlagSet) (args []string) {
 func (c *call) commandLine(args ...string) string {
 	words := slices.Concat([]string{"pontoon"}, args, c.connectionArgs)
 	for i, word := range words {
-		if !plainWord.MatchString(word) {
-			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
+		words[i] = shellWord(word)
 	}
 	return strings.Join(words, " ")
 }
 
-// plainWord matches the arguments that need no quotes in a shell.
+// shellWord quotes a word for a shell, if necessary. The result contains no control characters.
+func shellWord(word string) string {
+	if plainWord.MatchString(word) {
+		return word
+	}
+	if oneLine(word) == word {
+		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	}
+
+	var escaped strings.Builder
+	for _, b := range []byte(word) {
+		if plainWord.Match([]byte{b}) {
+			escaped.WriteByte(b)
+		} else {
+			fmt.Fprintf(&escaped, `\%03o`, b)
+		}
+	}
+	return "$'" + escaped.String() + "'"
+}
+
 var plainWord = regexp.MustCompile(`^[\w/.,:@%+-]+$`)

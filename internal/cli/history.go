@@ -19,20 +19,22 @@ func historyCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:        "history [PREFIX]",
 		SuggestFor: []string{"log", "changes"},
-		Short:      "list the latest changes: when, by whom, and which keys",
+		Short:      "list the latest changes: who changed which keys, and how to undo it",
 		Long: `List the latest changes, oldest first. Similar changes that one client makes in quick succession share
 a row, which has a range of revisions. The list includes only the keys that you may read. Times are local.
 
-To undo a row, pass its REVISION to pontoon undo --change. Add --dry-run to see its keys.`,
+Each row ends with the command that undoes it. That command shows the keys and their values, and asks
+before it changes anything. Keys with a lease or TTL, such as locks, are listed only with --leased.`,
 		Example: "  pontoon history app/\n  pontoon history --deleted --before 14:05",
 	}
 	f := command.Flags()
 	limit := f.IntP("limit", "n", 30, "list the latest `N` changes, at most 1000")
-	deleted := f.Bool("deleted", false, "list only deletes, except those of keys with leases")
+	deleted := f.Bool("deleted", false, "list only deletes")
+	leased := f.Bool("leased", false, "also list the changes of keys with a lease or TTL, which cannot be undone")
 	q := addMomentFlags(command, "before", "list changes up to")
 	erase := f.Bool("erase", false, "erase the whole history, for example because it contains a leaked secret")
 	yes := addYesFlag(command)
-	for _, filter := range []string{"limit", "deleted", "before", "revision"} {
+	for _, filter := range []string{"limit", "deleted", "leased", "before", "revision"} {
 		command.MarkFlagsMutuallyExclusive("erase", filter)
 	}
 	return clusterCommand(command, 0, 1, func(c *call) error {
@@ -43,15 +45,21 @@ To undo a row, pass its REVISION to pontoon undo --change. Add --dry-run to see 
 			q.Set("prefix", c.arg(0))
 		}
 		q.Set("limit", strconv.Itoa(*limit))
-		q.Set("restorable", strconv.FormatBool(*deleted))
+		q.Set("leased", strconv.FormatBool(*leased))
+		if *deleted {
+			q.Set("events", api.EventDelete)
+		}
 		list, err := c.actions(q)
 		if err != nil {
 			return err
 		}
 		if len(list.Items) == 0 {
 			c.PrintErrln("the history has no such changes" + since(list))
+			if !*leased {
+				c.PrintErrln("to include keys with a lease or TTL, add --leased")
+			}
 		}
-		return c.print(list, actionTable(list.Items, time.Now()))
+		return c.print(list, c.actionTable(list.Items, time.Now()))
 	})
 }
 
@@ -68,17 +76,53 @@ func since(list api.Actions) string {
 	return " since " + localTime(list.Since)
 }
 
-func actionTable(actions []api.Action, now time.Time) string {
+// actionTable returns one line for each action, oldest first.
+func (c *call) actionTable(actions []api.Action, now time.Time) string {
 	if len(actions) == 0 {
 		return ""
 	}
 	byStart := func(a, b api.Action) int { return cmp.Compare(a.FirstRevision, b.FirstRevision) }
-	rows := []string{"REVISION\tTIME\tBY\tCHANGE"}
+	rows := []string{"REVISION\tTIME\tBY\tCHANGE\tTO UNDO"}
 	for _, a := range slices.SortedFunc(slices.Values(actions), byStart) {
-		columns := []string{a.Change(), formatTime(a.Time, now), author(&a), describeAction(&a, now)}
+		columns := []string{a.Change(), formatPeriod(&a, now), author(&a), describeAction(&a), c.undoCommandLine(&a)}
 		rows = append(rows, strings.Join(columns, "\t"))
 	}
 	return table(rows)
+}
+
+// formatPeriod returns when an action began and, if that is later, when it ended.
+func formatPeriod(a *api.Action, now time.Time) string {
+	start := formatTime(a.Time, now)
+	if !a.LastTime.After(a.Time) {
+		return start
+	}
+	day, _, _ := strings.Cut(start, " ")
+	return start + " to " + strings.TrimPrefix(formatTime(a.LastTime, now), day+" ")
+}
+
+// undoCommandLine returns the command that undoes an action, or says in parentheses why there is none.
+func (c *call) undoCommandLine(a *api.Action) string {
+	if a.Undo == "" {
+		return "(not possible with a lease)"
+	}
+	q, err := url.ParseQuery(a.Undo)
+	if err != nil || strings.Contains(a.Undo, "%00") { // a shell would cut the argument there, and select other keys
+		return "(use the console)"
+	}
+
+	args := []string{"undo", "--change", q.Get("change")}
+	if q.Get("events") == api.EventDelete {
+		args = append(args, "--deleted")
+	}
+	for _, option := range []string{"prefix", "match"} {
+		for _, value := range q[option] {
+			args = append(args, "--"+option, value)
+		}
+	}
+	if key := q.Get("key"); strings.HasPrefix(key, "-") {
+		return c.commandLine(args...) + " -- " + shellWord(key)
+	}
+	return c.commandLine(append(args, q["key"]...)...)
 }
 
 func author(a *api.Action) string {
@@ -89,12 +133,12 @@ func author(a *api.Action) string {
 }
 
 // describeAction returns what an action did, such as "deleted 500 keys under app/".
-func describeAction(a *api.Action, now time.Time) string {
+func describeAction(a *api.Action) string {
 	switch {
 	case a.Key != "" && a.Deleted > 0:
 		return "deleted " + oneLine(a.Key)
 	case a.Key != "" && a.FirstRevision < a.LastRevision:
-		return "wrote " + oneLine(a.Key) + " repeatedly, until " + formatTime(a.LastTime, now)
+		return "wrote " + oneLine(a.Key) + " repeatedly"
 	case a.Key != "":
 		return "wrote " + oneLine(a.Key)
 	}

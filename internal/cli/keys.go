@@ -111,7 +111,7 @@ func delCommand() *cobra.Command {
 		text := ""
 		if prefix != "" {
 			undo := c.commandLine("undo", "--prefix", prefix, "--change", fmt.Sprint(result.Revision))
-			text = fmt.Sprintf("Deleted %s. To undo this, run: %s\n", countKeys(n), undo)
+			text = fmt.Sprintf("Deleted %s. To undo this, except for keys with a lease or TTL, run: %s\n", countKeys(n), undo)
 		}
 		return c.report(api.Deleted{Deleted: n, Revision: result.Revision}, text)
 	})

@@ -43,7 +43,7 @@ func addPlanFlags(c *cobra.Command) *planFlags {
 	f.Func("match", "select the keys that match `PATTERN`, where * matches anything, even slashes (repeatable)", add(&p.patterns))
 	f.BoolVar(&p.overwrite, "overwrite", false, "also revert the keys that have been written since")
 	f.BoolVar(&p.delete, "delete", false, "also delete the keys that have been created since")
-	f.BoolVar(&p.dryRun, "dry-run", false, "only print the plan, with its keys")
+	f.BoolVar(&p.dryRun, "dry-run", false, "only print the plan, with more keys and values")
 	p.yes = addYesFlag(c)
 	c.MarkFlagsMutuallyExclusive("prefix", "match") // users could expect either the union or the intersection
 	return p
@@ -70,15 +70,20 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	if err != nil {
 		return err
 	}
-	text := cluster + "\n" + title + "\n" + formatPlan(p, f.dryRun)
-	for _, warning := range p.Warnings {
-		text += "Warning: " + warning + "\n"
-	}
+	text := cluster + "\n" + title + "\n" + formatPlan(p, f.dryRun) + formatDifferences(p, f.dryRun) + formatWarnings(p)
 	if f.dryRun {
 		return c.print(p, text)
 	}
 	c.PrintErr(text)
 	return nil
+}
+
+func formatWarnings(p *api.Plan) string {
+	var b strings.Builder
+	for _, warning := range p.Warnings {
+		fmt.Fprintln(&b, "Warning:", warning)
+	}
+	return b.String()
 }
 
 // describeCluster returns a sentence that helps users notice when they are about to change the wrong cluster.
@@ -99,7 +104,7 @@ func formatPlan(p *api.Plan, allKeys bool) string {
 		{p.Create, "create", ""},
 		{p.Overwrite, "overwrite", ""},
 		{p.Delete, "delete", ""},
-		{p.Keep, "keep", "changed again since (--overwrite reverts them)"},
+		{p.Keep, "keep", keepReason(p)},
 		{p.Leased, "skip", "have or had a lease, so their owners must recreate them"},
 	}
 	groups = slices.DeleteFunc(groups, func(g planGroup) bool { return g.Count == 0 })
@@ -124,6 +129,15 @@ func formatPlan(p *api.Plan, allKeys bool) string {
 		b.WriteString("This plan is too large for one transaction, so clients may see it partly applied.\n")
 	}
 	return b.String()
+}
+
+// keepReason says why a plan keeps keys, and how to include them.
+func keepReason(p *api.Plan) string {
+	// Only a key that did not exist before the change is listed with the change's own revision.
+	if p.Change != nil && len(p.Keep.Items) == 1 && p.Keep.Items[0].ModRevision == p.Change.LastRevision {
+		return "created by this change (--delete deletes it)"
+	}
+	return "changed again since (--overwrite reverts them)"
 }
 
 // shownKeys is how many keys of each group a plan shows, except in a dry run.

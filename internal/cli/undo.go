@@ -23,68 +23,50 @@ func undoCommand() *cobra.Command {
 		Use:        "undo [KEY | --prefix P | --match PATTERN]",
 		SuggestFor: []string{"revert", "rollback", "undelete"},
 		Short:      "bring back deleted keys, or revert a change",
-		Long: `Bring back deleted keys, or revert a change. The command prints a plan, and asks for confirmation.
+		Long: `Bring back deleted keys, or revert a change. The command shows a plan, and asks before it changes anything.
 
-  pontoon undo                      list the latest deletes, and choose one
-  pontoon undo --prefix P           undo the latest delete of keys that start with P
-  pontoon undo --change N           undo a row of pontoon history, whether it wrote or deleted keys
-  pontoon undo --prefix P --to 2h   bring back all keys under P that existed two hours ago
+If you know when the keys were still correct:
+  pontoon undo --prefix P --to 2h          bring back the keys under P that existed two hours ago;
+                                           add --overwrite to revert wrong values, and --delete to delete new keys
+  pontoon undo KEY --to 14:02              give one key the value that it had at that time
 
-Keys that have since changed again are kept, unless you add --overwrite. Keys with leases are skipped.
-If the history does not reach back far enough, the member uses one of its backups, and the plan says so.
-An undo is an ordinary change, so it can be undone too.`,
-		Example: "  pontoon undo --prefix app/\n  pontoon undo app/color --to 'yesterday 17:00' --overwrite",
+If you do not:
+  pontoon undo --prefix P                  find the delete of the missing keys; if there are several, you choose
+  pontoon undo KEY                         revert the key's latest change; deleting the key requires --delete
+  pontoon undo                             list the latest deletes, and choose one
+  pontoon history [PREFIX]                 list the latest changes, each with one of these commands:
+  pontoon undo --change 17                 revert one revision
+  pontoon undo --change 17-42 --prefix P   revert what any client did under P in these revisions
+
+Keys that have since changed again are kept, unless you add --overwrite. Keys with a lease or TTL are skipped.
+If the history does not reach back far enough, missing keys come from a backup, and the plan says so.
+An undo can be undone too: it prints the command for that.`,
+		Example: "  pontoon undo --prefix app/\n  pontoon undo --prefix app/ --to 'yesterday 17:00' --overwrite --dry-run",
 	}
 	f := addPlanFlags(command)
-	change := command.Flags().String("change", "", "undo the change with this `REVISION` in pontoon history, such as 17 or 17-42")
+	change := command.Flags().String("change", "", "revert this `REVISION`, or the selected keys in a range such as 17-42")
+	deleted := command.Flags().Bool("deleted", false, "with --change, revert only the deletes")
 	q := addMomentFlags(command, "to", "go back to")
 	command.MarkFlagsMutuallyExclusive("change", "to", "revision")
 	return clusterCommand(command, 0, 1, func(c *call) error {
-		hasKey := len(c.args) > 0
-		hasSelection := hasKey || f.selectsKeys()
-		hasMoment := q.Has("at") || q.Has("revision")
-		switch {
-		case hasKey && f.selectsKeys(), hasMoment && !hasSelection:
-			return &exitError{2, "select the keys with one of KEY, --prefix P or --match PATTERN; --match '*' selects all"}
-		case c.Flag("change").Changed:
+		if c.Flag("change").Changed {
 			q.Set("change", *change)
-		case !hasSelection:
-			if err := c.chooseDelete(f, q); err != nil {
-				return err
-			}
 		}
-
+		if *deleted {
+			q.Set("events", api.EventDelete)
+		}
 		q["key"] = c.args
 		f.addTo(q)
+
 		u := undoRequest{call: c, flags: f, query: q}
+		if err := u.checkArguments(); err != nil {
+			return err
+		}
+		if u.isLookup() && !u.hasSelection() {
+			return u.chooseAmongLatestDeletes()
+		}
 		return u.run()
 	})
-}
-
-// chooseDelete lists the latest deletes, asks the user for one, and selects it in the query options of /v1/undo.
-func (c *call) chooseDelete(f *planFlags, q url.Values) error {
-	list, err := c.actions(url.Values{"restorable": {"true"}, "limit": {"20"}})
-	if err != nil {
-		return err
-	}
-	if len(list.Items) == 0 {
-		return &exitError{4, "the history has no deletes" + since(list) +
-			"\nto look in the backups, add --prefix P; to revert a write, find it with pontoon history"}
-	}
-
-	c.PrintErr(actionTable(list.Items, time.Now()))
-	if *f.yes || !c.canAsk() {
-		return &exitError{2, "choose one of these deletes: " + c.commandLine("undo", "--change", "REVISION")}
-	}
-	answer := c.ask("Enter the revision of the delete to undo:")
-	for _, a := range list.Items {
-		if answer == a.Change() || answer == fmt.Sprint(a.FirstRevision) {
-			q.Set("change", a.Change())
-			q.Set("events", api.EventDelete)
-			return nil
-		}
-	}
-	return &exitError{1, "no delete in the list was chosen; nothing was changed"}
 }
 
 // undoRequest brings keys back through /v1/undo, for pontoon undo and for a restore of selected keys.
@@ -95,16 +77,99 @@ type undoRequest struct {
 	backup *selectedLines // nil unless the keys come from a backup that this command sends
 }
 
-// run gets the plan, and applies it after confirmation.
-func (u *undoRequest) run() error {
-	plan, err := u.findPlan()
+func (u *undoRequest) hasKey() bool       { return len(u.query["key"]) > 0 }
+func (u *undoRequest) hasSelection() bool { return u.hasKey() || u.flags.selectsKeys() }
+func (u *undoRequest) hasMoment() bool    { return u.query.Has("at") || u.query.Has("revision") }
+
+// isLookup reports whether the change to undo has yet to be found.
+func (u *undoRequest) isLookup() bool {
+	return u.backup == nil && !u.hasMoment() && !u.query.Has("change")
+}
+
+func (u *undoRequest) checkArguments() error {
+	const selectKeys = "select the keys with one of KEY, --prefix P or --match PATTERN"
+	first, last, isRange := strings.Cut(u.query.Get("change"), "-")
+	switch {
+	case u.hasKey() && u.flags.selectsKeys(), u.hasMoment() && !u.hasSelection():
+		return &exitError{2, selectKeys + "; --match '*' selects all"}
+	case isRange && first != last && !u.hasSelection():
+		return &exitError{2, "a range of revisions includes the changes of all clients, so " + selectKeys +
+			"\npontoon history shows the complete command for each row"}
+	case u.query.Has("events") && !u.query.Has("change"):
+		return &exitError{2, "--deleted requires --change; pontoon history --deleted shows the command for each delete"}
+	}
+	return nil
+}
+
+func (u *undoRequest) chooseAmongLatestDeletes() error {
+	list, err := u.actions(url.Values{"events": {api.EventDelete}, "limit": {"20"}})
 	if err != nil {
 		return err
 	}
-	if err := u.showPlan(u.flags, plan, u.title(plan)); err != nil {
+	if len(list.Items) == 0 {
+		return &exitError{4, "the history has no deletes of keys without a lease" + since(list) +
+			"\nto look in the backups, add --prefix P; to revert a write, find it with pontoon history"}
+	}
+	u.PrintErrln("The latest deletes" + since(list) + ":")
+	return u.chooseAndRun(list.Items)
+}
+
+func (u *undoRequest) chooseAmongCandidates(p *api.Plan) error {
+	u.PrintErr(formatWarnings(p))
+	u.PrintErrf("The missing keys were removed by %d deletes. To bring back all keys that existed at some time, "+
+		"add --to TIME.\n", p.CandidateCount)
+	if len(p.Candidates) < p.CandidateCount {
+		u.PrintErrln("These are the largest and the newest; pontoon history --deleted lists more.")
+	}
+	return u.chooseAndRun(p.Candidates)
+}
+
+// chooseAndRun lists deletes with their commands, and undoes the one that the user chooses. It fails if it cannot ask.
+func (u *undoRequest) chooseAndRun(deletes []api.Action) error {
+	u.PrintErr(u.actionTable(deletes, time.Now()))
+	if *u.flags.yes || !u.canAsk() {
+		return &exitError{2, "nothing was changed; choose one of these deletes, and run its command"}
+	}
+	answer := u.ask("Enter the revision of the delete to undo:")
+	i := slices.IndexFunc(deletes, func(a api.Action) bool {
+		return answer == a.Change() || answer == fmt.Sprint(a.FirstRevision)
+	})
+	if i < 0 {
+		return &exitError{1, "no delete in the list was chosen; nothing was changed"}
+	}
+	if err := u.selectAction(&deletes[i]); err != nil {
 		return err
 	}
-	if err := u.showEarlierDeletes(plan); err != nil || u.flags.dryRun {
+	return u.run()
+}
+
+// selectAction replaces the request's selection with the arguments that undo an action.
+func (u *undoRequest) selectAction(a *api.Action) error {
+	q, err := url.ParseQuery(a.Undo)
+	if err != nil {
+		return err
+	}
+	q["overwrite"] = u.query["overwrite"]
+	q["delete"] = u.query["delete"]
+	u.query = q
+	return nil
+}
+
+// run gets the plan, and applies it after confirmation.
+func (u *undoRequest) run() error {
+	plan, err := u.findPlan()
+	switch {
+	case err != nil:
+		return err
+	case len(plan.Candidates) > 0:
+		return u.chooseAmongCandidates(plan)
+	case u.hasKey() && u.hasMoment() && plan.Keep.Count > 0 && !u.flags.overwrite:
+		// A key and a moment imply --overwrite. It is added only now, because it rules out the member's backups.
+		u.flags.overwrite = true
+		u.flags.addTo(u.query)
+		return u.run()
+	}
+	if err := u.showPlan(u.flags, plan, u.title(plan)); err != nil || u.flags.dryRun {
 		return err
 	}
 	if plan.Changes() == 0 {
@@ -143,7 +208,8 @@ func (u *undoRequest) findPlan() (*api.Plan, error) {
 		}
 	}
 	if errors.Is(err, errNoDelete) {
-		return nil, &exitError{4, err.Error() + "\n" + u.noDeleteHint()}
+		u.PrintErr(formatWarnings(plan))
+		return nil, u.explainNoDelete(plan)
 	}
 	return nil, err // the first member's error, which says what to do
 }
@@ -162,26 +228,33 @@ func (u *undoRequest) plan() (plan *api.Plan, err error) {
 	return plan, err
 }
 
-var errNoDelete = errors.New("nothing to undo: neither the history nor the backups show a delete of these keys")
+var errNoDelete = errors.New("nothing to undo: neither the history nor the backups show a missing key in this selection")
 
-// wantsLatestDelete reports whether the member is asked to choose what to undo.
-func (u *undoRequest) wantsLatestDelete() bool {
-	return u.backup == nil && !u.query.Has("at") && !u.query.Has("revision") && !u.query.Has("change")
-}
-
-// checkFound returns an error if the member was asked for a change, or for the latest delete, and has found none.
+// checkFound returns an error if the member was asked for a change, or to look one up, and has found none.
 func (u *undoRequest) checkFound(p *api.Plan) error {
 	switch {
-	case p.Change != nil || p.Backup != nil:
+	case p.Change != nil || p.Backup != nil || len(p.Candidates) > 0:
 		return nil
 	case u.query.Has("change"):
 		return &exitError{4, "nothing to undo: that revision changed none of the selected keys that you may read; " +
 			"see pontoon history"}
-	case u.wantsLatestDelete():
+	case u.isLookup():
 		return errNoDelete
 	}
 	return nil
 }
+
+// explainNoDelete returns the error for a lookup that has found nothing to bring back.
+func (u *undoRequest) explainNoDelete(p *api.Plan) error {
+	if p.Leased.Count == 0 {
+		return &exitError{4, errNoDelete.Error() + "\n" + u.noDeleteHint()}
+	}
+	u.PrintErr(formatPlan(p, u.flags.dryRun))
+	return &exitError{4, "nothing to undo; " + leasedHint}
+}
+
+const leasedHint = "keys with a lease or TTL are skipped\nto read an old value, find the change with " +
+	"pontoon history --leased, and run pontoon get KEY --revision N with the revision before it"
 
 var revisionRange = regexp.MustCompile(`^\d+(-\d+)?$`)
 
@@ -193,35 +266,24 @@ func (u *undoRequest) noDeleteHint() string {
 	case revisionRange.MatchString(key):
 		return "did you mean " + u.commandLine("undo", "--change", key)
 	}
-	return "to revert a write, find it with pontoon history and use --change, or go back to a time with --to\n" +
+	return "to revert a write, find its command with pontoon history, or add --to TIME --overwrite\n" +
 		"for the backups of other members, add them to --endpoints; for those from before pontoon recover, " +
 		"use pontoon restore DIR --prefix P"
-}
-
-// showEarlierDeletes lists other deletes of the selected keys, because the latest one may not be the mistake.
-func (u *undoRequest) showEarlierDeletes(p *api.Plan) error {
-	if !u.wantsLatestDelete() || p.Change == nil {
-		return nil
-	}
-	q := url.Values{"restorable": {"true"}, "limit": {"4"}, "revision": {fmt.Sprint(p.Base)}}
-	for _, option := range []string{"key", "prefix", "match"} {
-		q[option] = u.query[option]
-	}
-	list, err := u.actions(q)
-	if err != nil || len(list.Items) < 2 {
-		return err
-	}
-	u.PrintErr("This is the latest delete. To undo an earlier one, add --change REVISION:\n" + actionTable(list.Items[1:], time.Now()))
-	return nil
 }
 
 // whyNoChanges says what to try if a plan changes nothing.
 func (u *undoRequest) whyNoChanges(p *api.Plan) string {
 	switch {
+	case p.Keep.Count > 0 && u.hasKey() && u.isLookup():
+		return "the key's latest change created it; to delete it, add --delete, or for an older value, --to TIME"
 	case p.Keep.Count > 0:
 		return "to revert the keys that have changed since, add --overwrite"
 	case u.backup != nil:
 		return "check the keys, or choose a backup from before the mistake: see pontoon backup list, and --to"
+	case p.Leased.Count > 0:
+		return leasedHint
+	case u.hasMoment() && !u.flags.delete:
+		return "check the keys and the time with pontoon history; to delete keys that were created since, add --delete"
 	}
 	return "check the cluster, the keys and the time with pontoon history"
 }
@@ -233,6 +295,8 @@ func (u *undoRequest) title(p *api.Plan) string {
 		return restoreTitle(u.backup.source) + ":"
 	case p.Backup != nil:
 		return describeFallback(p)
+	case p.Change != nil && p.Change.By == "": // for example, a range with several authors
+		return fmt.Sprintf("Undo revision %s (%s):", p.Change.Change(), localTime(p.Change.Time))
 	case p.Change != nil:
 		return fmt.Sprintf("Undo revision %s (%s, by %s):", p.Change.Change(), localTime(p.Change.Time), author(p.Change))
 	}

@@ -72,27 +72,30 @@ func TestUndoLatestDelete(t *testing.T) {
 	u.run("undo", "the history has no deletes")
 	u.succeed("put app/a 1", "put app/b 2", "put jobs/done 3", "put app/lock me --ttl 1h")
 	u.run("undo --prefix app/ --yes", "nothing to undo: .*pontoon history")
-	u.run("del --prefix app/", `^Deleted 3 keys. To undo this, run: pontoon undo --prefix app/ --change 6 --endpoints \S+\n`)
+	u.run("del --prefix app/",
+		`^Deleted 3 keys. To undo this, except for keys with a lease or TTL, run: pontoon undo --prefix app/ --change 6 --endpoints \S+\n`)
 	u.succeed("del jobs/done", "put app/b new", "put app/lock you --ttl 1h", "del app/lock")
 
-	u.run("history --deleted", `^REVISION +TIME +BY +CHANGE\n6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/\n7 .* deleted jobs/done\n <nil>`)
+	u.run("history --deleted", `^REVISION +TIME +BY +CHANGE +TO UNDO\n6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/ `+
+		` pontoon undo --change 6 --deleted --endpoints \S+\n7 .* deleted jobs/done [^\n]*\n <nil>`)
 	u.run("undo --prefix app/ --yes", `Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
-		`1 key is back. To reverse this, run: pontoon undo --change 11 `)
+		`Values .*1 key is back. To reverse this, run: pontoon undo --change 11 `)
 	u.run("ls --values", "^app/a\t1\napp/b\tnew\n <nil>")
 	u.run("undo --change 11 --yes", "1 key was deleted")
 	u.run("undo --change 8 --prefix jobs/", "changed none of the selected keys")
 	u.run("undo --revision 5", "select the keys")
 }
 
-// A later, harmless delete must not hide the mistake, and a wrong argument gets the right command as a hint.
+// A wrong argument gets the right command as a hint.
 func TestUndoHints(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	u.succeed("put app/a 1", "put app/b 1", "del --prefix app/", "put app/tmp 1", "del app/tmp", "put c 1", "put c 2")
-	u.run("undo --prefix app/ --dry-run", `Undo revision 6 .*add --change REVISION:\nREVISION .*\n4 .* deleted 2 keys under app/\n <nil>`)
+	u.run("undo --change 4-6", "select the keys .*pontoon history shows the complete command")
+	u.run("undo c --deleted", "requires --change")
 	u.run("undo app/", "did you mean pontoon undo --prefix app/")
 	u.run("undo 4", "did you mean pontoon undo --change 4")
-	u.run("undo c --revision 7", "add --overwrite")
+	u.run("undo --prefix c --revision 7", "add --overwrite")
 
 	file := filepath.Join(t.TempDir(), "backup")
 	u.run("backup --revision 3 "+file, "2 keys at revision 3")
@@ -128,24 +131,87 @@ func TestUndoAsksOtherMembers(t *testing.T) {
 func TestHistoryOfRepeatedWrites(t *testing.T) {
 	now := time.Date(2030, 1, 2, 15, 0, 0, 0, time.UTC)
 	once := api.Action{FirstRevision: 2, LastRevision: 2, Time: now.Add(-time.Hour), Written: 1, Key: "counter"}
+	once.Undo = "change=2"
 	repeated := once
 	repeated.FirstRevision = 3
 	repeated.LastRevision = 90
+	repeated.Undo = "change=3-90&key=counter"
 	repeated.LastTime = now.Add(-time.Minute)
 
-	const want = "REVISION  TIME            BY       CHANGE\n" +
-		"2         today 14:00:00  unknown  wrote counter\n" +
-		"3-90      today 14:00:00  unknown  wrote counter repeatedly, until today 14:59:00\n"
-	if got := actionTable([]api.Action{repeated, once}, now); got != want {
+	const want = "REVISION  TIME                        BY       CHANGE                    TO UNDO\n" +
+		"2         today 14:00:00              unknown  wrote counter             pontoon undo --change 2\n" +
+		"3-90      today 14:00:00 to 14:59:00  unknown  wrote counter repeatedly  pontoon undo --change 3-90 counter\n"
+	if got := new(call).actionTable([]api.Action{repeated, once}, now); got != want {
 		t.Errorf("got:\n%swant:\n%s", got, want)
 	}
+}
+
+func TestUndoCommandLine(t *testing.T) {
+	c := call{connectionArgs: []string{"--ca", "c"}}
+	for query, want := range map[string]string{
+		"change=7-9&prefix=a+b&prefix=c":     "pontoon undo --change 7-9 --prefix 'a b' --prefix c --ca c",
+		"change=9&events=delete&match=a%2Ab": "pontoon undo --change 9 --deleted --match 'a*b' --ca c",
+		"change=7-9&key=--yes":               "pontoon undo --change 7-9 --ca c -- --yes",
+		"change=7-9&key=a%0A%27%FF1":         `pontoon undo --change 7-9 $'a\012\047\3771' --ca c`,
+		"change=7-9&prefix=a%00b":            "(use the console)",
+		"":                                   "(not possible with a lease)",
+	} {
+		if got := c.undoCommandLine(&api.Action{Undo: query}); got != want {
+			t.Errorf("%s: got %s, want %s", query, got, want)
+		}
+	}
+}
+
+// A later, harmless delete must not be undone instead of the mistake.
+func TestUndoDoesNotChoose(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put app/a 1", "put app/b 1", "del --prefix app/", "put app/job 1", "del app/job")
+	const list = "2 deletes.*2 keys under app/ +pontoon undo --change 4 --deleted --prefix app/ .*app/job .*nothing was changed"
+	u.run("undo --prefix app/ --yes", list)
+	u.runWith(os.Stdin, "undo --prefix app/", list)
+	u.runWith(strings.NewReader("4\ny\n"), "undo --prefix app/", "2 keys are back")
+	u.run("ls", "^app/a\napp/b\n <nil>")
+}
+
+func TestUndoOnlyDeletes(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put app/a 1", "put app/b 2", "del app/a", "undo --change 3-4 --prefix app/ --deleted --yes")
+	u.run("ls", "^app/a\napp/b\n <nil>")
+}
+
+func TestUndoOneKey(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put port 80")
+	for _, command := range []string{"undo port", "undo port --revision 2"} {
+		u.succeed("put port wrong")
+		u.runWith(strings.NewReader("y\n"), command, `- wrong\n +\+ 80\nApply this plan.*1 key is back`)
+		u.run("get port", "^80 ")
+	}
+	u.succeed("put new x")
+	u.run("undo new --yes", "created by this change.*nothing to undo.*add --delete")
+	u.run("undo new --revision 2 --yes", "nothing to undo.*add --delete")
+	u.run("undo new --delete --yes", "1 key was deleted")
+}
+
+func TestUndoExplainsLeases(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put app/a 1 --ttl 1h", "del --prefix app/")
+	for _, command := range []string{"undo --prefix app/", "undo app/a", "undo --change 3"} {
+		u.run(command, "skip +1 key .*nothing to undo; keys with a lease or TTL are skipped")
+	}
+	u.run("history", "no such changes.*add --leased")
+	u.run("history --leased --deleted", "deleted app/a +.not possible")
 }
 
 func TestChooseDelete(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	u.succeed("put a/1 x", "put b/1 y", "del a/1", "del b/1")
-	u.runWith(os.Stdin, "undo", "4 .* deleted a/1\n5 .* deleted b/1\n choose one .* pontoon undo --change REVISION")
+	u.runWith(os.Stdin, "undo", "4 .* deleted a/1 +pontoon undo --change 4 .*\n5 .* deleted b/1 .*choose one")
 	u.runWith(strings.NewReader("4\ny\n"), "undo --yes", "choose one")
 	for _, answers := range []string{"", "\ny\n", "3\ny\n", "4\nn\n"} {
 		u.runWith(strings.NewReader(answers), "undo", "nothing was changed")

@@ -87,7 +87,8 @@ func TestProcessCommands(t *testing.T) {
 	run(0, `complete: \d+ keys at revision \d+\n`, "verify", "all.ndjson")
 	run(0, "", "del", "app/a")
 	run(4, "", "del", "app/a")
-	run(0, `Deleted 1 key. To undo this, run: pontoon undo --prefix app/ --change \d+\n`, "del", "--prefix", "app/")
+	run(0, `Deleted 1 key. To undo this, except for keys with a lease or TTL, run: pontoon undo --prefix app/ --change \d+\n`,
+		"del", "--prefix", "app/")
 	// A user at a terminal must confirm even a piped restore. Any character device counts as a terminal.
 	piped := harness.Run(t, harness.Command(s.Dir, s.env, "sh", "-c", `cat all.ndjson | "$0" restore - 2>/dev/zero`, pontoontest.Binary(t)))
 	piped.WantExit(1)

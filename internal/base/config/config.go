@@ -163,6 +163,10 @@ Start a member, then use it:
   curl -X PUT -d hello http://127.0.0.1:9121/my-key
   curl http://127.0.0.1:9121/my-key
 
+After a mistake (undo shows a plan, and asks before it changes anything):
+  pontoon undo --prefix app/                        bring back deleted keys
+  pontoon undo --prefix app/ --to 10m --overwrite   go back to the values of 10 minutes ago
+
 Three members that share a secret (same --cluster, different --id):
   (umask 077; pontoon secret > cluster.secret)
   pontoon --secret-file cluster.secret --id 1 --cluster https://10.0.0.1:12379,https://10.0.0.2:12379,https://10.0.0.3:12379

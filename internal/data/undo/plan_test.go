@@ -66,3 +66,28 @@ func TestPlanCountsMoreKeysThanItLists(t *testing.T) {
 		t.Errorf("%d keys, of which %d are listed", group.Count, len(group.Items))
 	}
 }
+
+func TestPlanValuesAreLimited(t *testing.T) {
+	var p Planner
+	create := func(key, value string) { p.Add(&Version{Key: key, Value: []byte(value), Exists: true}, &kv.Entry{}) }
+	create("\xff", "binary key")
+	create("binary value", "\xff")
+	create("large", strings.Repeat("x", maxValuesBytes))
+	for range 2 * maxValueKeys {
+		create("created", "")
+	}
+	now := kv.Entry{Value: []byte("new"), ModRevision: 7}
+	p.Add(&Version{Key: "kept", Exists: true}, &now)
+	p.Add(&Version{Key: "deleted", ReplacedBy: 7}, &now)
+
+	var got strings.Builder
+	for _, v := range p.Plan.Values {
+		got.WriteString(v.Key + " ")
+		if (v.Current == nil) != (v.Key == "created") || (v.Restored == nil) != (v.Key == "deleted") {
+			t.Errorf("wrong values: %+v", v)
+		}
+	}
+	if want := strings.Repeat("created ", maxValueKeys-3) + "deleted "; got.String() != want {
+		t.Errorf("got the values of %q, want %q", &got, want)
+	}
+}

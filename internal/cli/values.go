@@ -1,0 +1,130 @@
+package cli
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/rogpeppe/go-internal/diff"
+
+	"pontoon/api"
+)
+
+// Except in a dry run, these limits keep a plan and its question on one screen.
+const (
+	shownLines       = 20 // no further key is shown after this many lines
+	shownLinesPerKey = 12
+	shownLineLength  = 160 // characters
+)
+
+// formatDifferences returns how a plan changes text values. Unless complete is set, it shortens them.
+func formatDifferences(p *api.Plan, complete bool) string {
+	if len(p.Values) == 0 {
+		return ""
+	}
+	lines := []string{"Values (- now, + afterward):"}
+	omitted := p.Changes()
+	for _, v := range existingFirst(p.Values) {
+		if !complete && len(lines) >= shownLines {
+			break
+		}
+		differences := diffLines(v)
+		if !complete {
+			differences = shortenDiff(differences)
+		}
+		lines = append(lines, "  "+oneLine(v.Key))
+		for _, line := range differences {
+			lines = append(lines, "    "+escapeUnprintable(line))
+		}
+		omitted--
+	}
+	if omitted > 0 {
+		lines = append(lines, "  not shown: "+countKeys(omitted))
+	}
+	return strings.Join(lines, "\n") + "\n"
+}
+
+// existingFirst moves the keys that a plan creates to the end, because the values that it destroys matter more.
+func existingFirst(values []api.PlanValue) []api.PlanValue {
+	var existing, missing []api.PlanValue
+	for _, v := range values {
+		if v.Current == nil {
+			missing = append(missing, v)
+		} else {
+			existing = append(existing, v)
+		}
+	}
+	return append(existing, missing...)
+}
+
+// diffLines returns the lines of a unified diff of a key's values, without its headers.
+func diffLines(v api.PlanValue) []string {
+	// Most values have no final line break, so it is shown, as an empty line, only if the other value lacks it.
+	lacksBreak := func(value *string) bool { return value != nil && !strings.HasSuffix(*value, "\n") }
+	end := ""
+	if lacksBreak(v.Current) || lacksBreak(v.Restored) {
+		end = "\n"
+	}
+	text := func(value *string) []byte {
+		if value == nil {
+			return nil
+		}
+		return []byte(*value + end)
+	}
+
+	_, hunks, _ := strings.Cut(string(diff.Diff("", text(v.Current), "", text(v.Restored))), "@@\n")
+	var lines []string
+	for line := range strings.Lines(hunks) {
+		if strings.HasPrefix(line, "@@") {
+			line = " …"
+		}
+		lines = append(lines, line[:1]+" "+strings.TrimSuffix(line[1:], "\n"))
+	}
+	return lines
+}
+
+// shortenDiff limits the number and the length of lines.
+func shortenDiff(lines []string) []string {
+	short := slices.Clone(lines[:min(len(lines), shownLinesPerKey)])
+	for i := range short {
+		if i+1 < len(short) && short[i][0] == '-' && short[i+1][0] == '+' {
+			short[i], short[i+1] = skipCommonStart(short[i], short[i+1])
+		}
+		if characters := []rune(short[i]); len(characters) > shownLineLength {
+			short[i] = string(characters[:shownLineLength]) + "…"
+		}
+	}
+	if !slices.Equal(short, lines) {
+		short = append(short, "(shortened; --dry-run shows more)")
+	}
+	return short
+}
+
+// skipCommonStart makes the first difference visible in two long lines of a diff, such as those of compact JSON.
+func skipCommonStart(removed, added string) (string, string) {
+	a := []rune(removed)
+	b := []rune(added)
+	common := 1 // the sign
+	for common < min(len(a), len(b)) && a[common] == b[common] {
+		common++
+	}
+	if common < shownLineLength/2 {
+		return removed, added
+	}
+	start := common - shownLineLength/4
+	return "- …" + string(a[start:]), "+ …" + string(b[start:])
+}
+
+// escapeUnprintable escapes the characters with which a value could control the terminal, or hide a difference.
+func escapeUnprintable(line string) string {
+	var b strings.Builder
+	for _, r := range line {
+		if unicode.IsPrint(r) || r == '\t' {
+			b.WriteRune(r)
+		} else {
+			b.WriteString(strings.Trim(strconv.QuoteRune(r), "'"))
+		}
+	}
+	return b.String()
+}

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"pontoon/api"
+)
+
+func TestFormatDifferences(t *testing.T) {
+	long := strings.Repeat("é", 500)
+	for _, test := range []struct {
+		current, restored *string
+		want              string
+	}{
+		{new("host: b\npool: 1\n"), new("host: a\npool: 1\n"), "k\n    - host: b\n    + host: a\n      pool: 1\n"},
+		{nil, new(""), "k\n    + \n"},
+		{new("@@"), nil, "k\n    - @@\n"},
+		{new("a\n"), new("a"), "k\n      a\n    - \n"},
+		{nil, new("\x1b[2J\r\u202e"), `+ \x1b[2J\r\u202e`},
+		{new(long + "wrong" + long), new(long + "right" + long), "éright"},
+		{nil, new(strings.Repeat("line\n", 500)), "line\n    (shortened; --dry-run shows more)\n"},
+	} {
+		plan := api.Plan{Values: []api.PlanValue{{Key: "k", Current: test.current, Restored: test.restored}}}
+		if got := formatDifferences(&plan, false); !strings.Contains(got, test.want) || len(got) > 1000 {
+			t.Errorf("got %q, want a short text with %q", got, test.want)
+		}
+	}
+}
+
+func TestCreatedKeysDoNotHideOverwrittenOnes(t *testing.T) {
+	plan := api.Plan{Create: api.PlanKeys{Count: 500}, Overwrite: api.PlanKeys{Count: 1}}
+	plan.Values = slices.Repeat([]api.PlanValue{{Key: "a", Restored: new("x")}}, 20)
+	plan.Values = append(plan.Values, api.PlanValue{Key: "z", Current: new("lost"), Restored: new("x")})
+	for complete, end := range map[bool]string{false: "not shown: 492 keys\n", true: "not shown: 480 keys\n"} {
+		if got := formatDifferences(&plan, complete); !strings.Contains(got, "- lost") || !strings.HasSuffix(got, end) {
+			t.Errorf("got:\n%swant the overwritten value, and %s", got, end)
+		}
+	}
+}
