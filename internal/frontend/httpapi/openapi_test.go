@@ -143,6 +143,7 @@ var optionProbes = []optionProbe{
 	{optChange, "query", "change", "17-42", "17-"},
 	{optDryRun, "query", "dry_run", "true", "yes"},
 	{optRestorable, "query", "restorable", "true", "yes"},
+	{optLeased, "query", "leased", "true", "yes"},
 	{optBase, "query", "base", "1", "0"},
 	{optTokens, "query", "tokens", "true", "yes"},
 	{optAllowAnonymous, "query", "allow_anonymous", "true", "yes"},
@@ -383,7 +384,8 @@ func apiConstants(t *testing.T, typeName string) map[string]string {
 var apiTypes = []any{api.Member{}, api.MemberList{}, api.MemberAdd{}, api.MemberUpdate{}, api.Leader{},
 	api.LeaderTransfer{}, api.Status{}, api.Sizes{}, api.Peer{},
 	api.List{}, api.Trailer{}, api.Deleted{}, api.Imported{}, api.History{}, api.Lease{}, api.LeaseList{}, api.Token{},
-	api.Plan{}, api.PlanKeys{}, api.Fallback{}, api.Action{}, api.Actions{}, api.HistoryStatus{}, api.RestoredTokens{},
+	api.Plan{}, api.PlanKeys{}, api.PlanValue{},
+	api.Fallback{}, api.Action{}, api.Actions{}, api.HistoryStatus{}, api.RestoredTokens{},
 	api.Backup{}, api.BackupList{}, api.BackupStatus{},
 	api.TokenList{}, api.TokenUpdate{}, api.Grant{}, api.TxnResult{}, api.OpResult{}, api.DeleteOp{}, api.GetResult{},
 	api.Change{}, api.Event{}, api.Error{}}
