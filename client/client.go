@@ -212,7 +212,8 @@ func (c *Client) readFiles() error {
 
 // Do sends any request that docs/api.md describes. target is the percent-encoded path, with query
 // options. in is the body: nil for none, a reader for raw bytes, or a value to encode as JSON. The
-// JSON response is decoded into out, unless that is nil.
+// JSON response is decoded into out, unless that is nil. If out is a writer, Do asks for NDJSON and
+// copies the response to it.
 //
 //	var added api.Member
 //	err := c.Do(ctx, "POST", "/v1/members", api.MemberAdd{PeerURL: "http://10.0.0.4:12379"}, &added)
@@ -234,6 +235,9 @@ func (c *Client) Do(ctx context.Context, method, target string, in, out any) err
 		repeatable:   method != http.MethodPost,
 		long:         path == "/v1/undo" || path == "/v1/changes",
 		readResponse: decode(out),
+	}
+	if w, isWriter := out.(io.Writer); isWriter {
+		r.copyLinesTo(w)
 	}
 	if r.long {
 		if err := c.findAvailableMember(ctx); err != nil {

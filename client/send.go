@@ -69,6 +69,19 @@ func (r *request) makeIdempotent() {
 	r.repeatable = true
 }
 
+// copyLinesTo makes the request ask for NDJSON, and copy the response to w.
+func (r *request) copyLinesTo(w io.Writer) {
+	r.set("Accept", "application/x-ndjson, application/problem+json")
+	if r.long {
+		r.idleTimeout = longAttemptTimeout
+	}
+	r.readResponse = func(_ http.Header, body io.Reader) error {
+		r.final = true // another attempt would append to what has been written to w
+		_, err := io.Copy(w, body)
+		return err
+	}
+}
+
 func (r *request) set(name, value string) {
 	if r.header == nil {
 		r.header = http.Header{}

@@ -15,7 +15,7 @@ COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build --chown=65532:65532 /empty /data
 VOLUME /data
 USER 65532:65532
-# There is no /tmp, which commands need for a backup in a bucket or a pipe.
+# There is no /tmp, which commands need for a backup in a bucket or a pipe, and for the old values of a large undo.
 ENV PONTOON_DATA_DIR=/data TMPDIR=/data
 EXPOSE 9121 9122 2379 12379
 ENTRYPOINT ["/pontoon"]

@@ -54,8 +54,9 @@ func TestConfirmations(t *testing.T) {
 			run(answer{func() {}, no}, command, "not confirmed")
 		}
 		do("get a", "^new <nil>")
-		run(answer{func() { do("put a newer", "<nil>") }, "y"}, command, "a key has changed since the plan")
+		run(answer{func() { do("put a newer --ttl 1h", "<nil>") }, "y"}, command, "a key has changed since the plan")
 		do("get a", "^newer <nil>")
+		do("put a new", "<nil>")
 		run(answer{func() { do("put other x", "<nil>") }, "y"}, command, "<nil>")
 		do("get a", "^old <nil>")
 	}

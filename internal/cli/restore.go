@@ -10,8 +10,10 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -59,6 +61,9 @@ restored unless you add --allow-anonymous.`,
 		if f.delete && !f.selectsKeys() {
 			return &exitError{2, "--delete requires --prefix P or --match PATTERN; --match '*' selects all keys"}
 		}
+		if isSavedPlan(c.args[0]) && (f.delete || !f.selectsKeys()) {
+			return &exitError{2, "this file has only the keys of one undo; to finish that, use --match '*', without --delete"}
+		}
 		s, err := from.open(c.Command, c.args[0])
 		if err != nil {
 			return err
@@ -92,6 +97,47 @@ func (c *call) restoreSelected(f *planFlags, s *backup.Source, allowAnonymous bo
 		u.query.Set("allow_anonymous", "true")
 	}
 	return u.run()
+}
+
+// suggestRestore returns the error for an undo without a plan. If a member has refused to use its backup only because
+// of --overwrite or --delete, the error has the command that does so. Otherwise, it is err.
+func (u *undoRequest) suggestRestore(err error) error {
+	var flags []string
+	if u.flags.overwrite {
+		flags = append(flags, "--overwrite")
+	}
+	if u.flags.delete {
+		flags = append(flags, "--delete")
+	}
+	if len(flags) == 0 || !errors.Is(err, api.CodeRevisionCompacted) {
+		return err
+	}
+	u.query.Del("overwrite")
+	u.query.Del("delete")
+	p, planErr := u.findPlan()
+	if planErr != nil || p.Backup == nil {
+		return err
+	}
+
+	args := slices.Concat([]string{"restore", u.backupName(p.Revision)}, u.selectionFlags(), flags)
+	return &exitError{4, fmt.Sprintf("nothing was changed: the history does not reach back far enough, "+
+		"and undo uses backups only to recreate missing keys\n"+
+		"to go back to the backup of %s (revision %d), and lose later changes to these keys, "+
+		"run this where the member's backups can be read:\n%s", localTime(p.Time), p.Revision, u.commandLine(args...))}
+}
+
+// backupName returns the name of the member's backup of a revision, or a placeholder if it cannot be listed.
+func (c *call) backupName(revision int64) string {
+	var list api.BackupList
+	if err := c.Do(c.Context(), http.MethodGet, "/v1/backups", nil, &list); err != nil {
+		c.PrintErrln("could not find the name of the backup; an administrator can, with pontoon backup list:", err)
+	}
+	for _, b := range slices.Backward(list.Backups) {
+		if b.Revision == revision {
+			return b.Name
+		}
+	}
+	return "BACKUP"
 }
 
 // selectedLines is a backup that is filtered to the selected keys.

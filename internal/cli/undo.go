@@ -160,7 +160,7 @@ func (u *undoRequest) run() error {
 	plan, err := u.findPlan()
 	switch {
 	case err != nil:
-		return err
+		return u.suggestRestore(err)
 	case len(plan.Candidates) > 0:
 		return u.chooseAmongCandidates(plan)
 	case u.hasKey() && u.hasMoment() && plan.Keep.Count > 0 && !u.flags.overwrite:
@@ -320,32 +320,48 @@ func describeFallback(p *api.Plan) string {
 	return text + fmt.Sprintf("\nChanges between %s and %s cannot be recovered.", localTime(p.Time), localTime(p.Backup.LostUntil))
 }
 
-// apply applies exactly the plan that the user has seen. The member recomputes it from the same base and source.
+// apply applies exactly the plan that the user has seen.
 func (u *undoRequest) apply(p *api.Plan) (done api.Imported, err error) {
-	q := maps.Clone(u.query)
-	q.Set("base", fmt.Sprint(p.Base))
-	var body io.Reader
-	if p.NotAtomic {
-		body = http.NoBody // prevents a retry, which would fail on the keys that are already back
+	if u.isLookup() && p.Change != nil {
+		if err := u.selectAction(p.Change); err != nil {
+			return done, err
+		}
 	}
+	if u.backup != nil && isSavedPlan(u.backup.source.Name) {
+		return u.finish(p)
+	}
+	if u.backup == nil && p.NotAtomic {
+		return u.saveAndApply(p, u.confirmedQuery(p))
+	}
+	return u.applyInOneRequest(p)
+}
 
-	switch {
-	case u.backup != nil:
+// applyInOneRequest lets the member recompute and apply the plan.
+func (u *undoRequest) applyInOneRequest(p *api.Plan) (done api.Imported, err error) {
+	var body io.Reader
+	if u.backup != nil {
 		lines := u.backup.open()
 		defer lines.Close()
 		body = lines
+	}
+	err = u.Do(u.Context(), http.MethodPost, "/v1/undo?"+u.confirmedQuery(p).Encode(), body, &done)
+	return done, err
+}
+
+// confirmedQuery returns the options from which a member computes the same plan again: with its base and its source.
+func (u *undoRequest) confirmedQuery(p *api.Plan) url.Values {
+	q := maps.Clone(u.query)
+	q.Set("base", fmt.Sprint(p.Base))
+	switch {
+	case u.backup != nil:
 		q.Set("restore", "true")
 	case p.Change == nil:
 		q.Del("at")
 		q.Del("change")
 		q.Del("events")
 		q.Set("revision", fmt.Sprint(p.Revision))
-	case !q.Has("change"): // the member has chosen the latest delete
-		q.Set("change", p.Change.Change())
-		q.Set("events", api.EventDelete)
 	}
-	err = u.Do(u.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), body, &done)
-	return done, err
+	return q
 }
 
 // describeResult returns a sentence such as "500 keys are back."

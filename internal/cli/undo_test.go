@@ -235,6 +235,25 @@ func TestUndoInSeveralTransactions(t *testing.T) {
 	}
 }
 
+func TestUndoSuggestsRestore(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method != http.MethodGet:
+			t.Errorf("unexpected %s %s", r.Method, r.URL)
+		case r.URL.Path == "/v1/backups":
+			fmt.Fprint(w, `{"backups":[{"name":"/b/4","revision":4},{"name":"/b/9","revision":9}]}`)
+		case r.URL.Query().Has("overwrite"):
+			w.WriteHeader(http.StatusGone)
+			fmt.Fprint(w, `{"status":410,"code":"revision_compacted"}`)
+		default:
+			fmt.Fprint(w, `{"revision":4,"backup":{}}`)
+		}
+	}))
+	defer server.Close()
+	user{t, server.URL}.run("undo --prefix a/ --revision 5 --overwrite --delete --yes",
+		"nothing was changed.*\npontoon restore /b/4 --prefix a/ --overwrite --delete --endpoints")
+}
+
 func TestEraseHistory(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)

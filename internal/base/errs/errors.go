@@ -221,6 +221,9 @@ func declare(code api.Code, outcome api.Outcome, title, text, hint string) error
 	return d
 }
 
+// HeapLow is the case of MemoryLow in which the data is within its limit, so that the shortage may end by itself.
+var HeapLow = fmt.Errorf("%w: too few members have free memory", MemoryLow)
+
 // Find returns the response for err: that of the declared error which it wraps, otherwise of Internal.
 func Find(err error) api.Error {
 	d := find(err)

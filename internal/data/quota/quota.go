@@ -122,8 +122,8 @@ func (m *Monitor) Check(c *kv.Command) error {
 		return fmt.Errorf("%w: the data uses %d MiB; the limit is %d MiB",
 			errs.MemoryLow, m.data.Load()>>20, m.maxData.Load()>>20)
 	case cluster == api.MemoryLow:
-		return fmt.Errorf("%w: too few members have free memory; this one uses %d of %d MiB, including requests in progress",
-			errs.MemoryLow, m.heap.Load()>>20, m.Memory.MaxHeap()>>20)
+		return fmt.Errorf("%w; this one uses %d of %d MiB, including requests in progress",
+			errs.HeapLow, m.heap.Load()>>20, m.Memory.MaxHeap()>>20)
 	case m.Shortage() != api.NoShortage && c.Op != kv.OpKeepAlive:
 		return errs.MemberFull
 	}

@@ -22,6 +22,9 @@ type Undo struct {
 	// Apply executes a transaction. It is nil if only the plan is wanted. Plan.NotAtomic is set before it is called for
 	// the first of several transactions.
 	Apply func(*kv.Txn) error
+	// Save, unless it is nil, is called with each version that the plan brings back. ReplacedBy is the key's revision
+	// at the base, so that these versions lead to the same changes without any options.
+	Save func(Version) error
 
 	txn           kv.Txn
 	bytes, memory int64 // of txn, even if it is not built
@@ -50,6 +53,13 @@ func (u *Undo) add(old *Version) error {
 	now, _ := u.Base.Get(old.Key)
 	if !u.Add(old, &now) {
 		return nil
+	}
+	if u.Save != nil {
+		saved := *old
+		saved.ReplacedBy = now.ModRevision
+		if err := u.Save(saved); err != nil {
+			return err
+		}
 	}
 
 	size := int64(2*len(old.Key) + len(old.Value) + opBytes)

@@ -131,6 +131,7 @@ type importEntry struct {
 	protected bool // the exporting cluster required authentication
 
 	revision int64 // of the last change; in a trailer, that of the export
+	replaces int64 // see BackupLine.Replaces
 
 	token string // its name; value is then a kv.SavedToken
 
@@ -139,7 +140,7 @@ type importEntry struct {
 }
 
 var lineFields = jsonFields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
-	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens", "protected"}
+	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens", "protected", "replaces"}
 
 // parseImportLine parses the line in r. The value of the entry may be part of the line.
 func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
@@ -168,6 +169,8 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 			e.items, err = r.integer(0, math.MaxInt64)
 		case "tokens":
 			e.tokens, err = r.integer(0, math.MaxInt64)
+		case "replaces":
+			e.replaces, err = r.integer(0, math.MaxInt64)
 		case "token":
 			e.token, err = r.key(false, kv.MaxSavedName)
 		case "mod_revision", "revision":

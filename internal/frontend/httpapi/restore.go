@@ -30,6 +30,7 @@ type BackupLine struct {
 	Raw, Value      []byte // Raw has no line break
 	Key, Token      string // one of them is empty; Token is a name
 	ModRevision     int64
+	Replaces        int64 // in a saved plan, the key's revision at the base; zero if it was missing
 	Leased, Expired bool
 	Delete          bool // the line deletes the key; an export has no such lines
 	Protected       bool // the cluster required authentication
@@ -82,6 +83,7 @@ func (r *entryReader) visitNext(visit func(BackupLine) error) error {
 		Key:         e.key,
 		Token:       e.token,
 		ModRevision: e.revision,
+		Replaces:    e.replaces,
 		Leased:      e.lease != 0 || e.ttl != 0,
 		Expired:     e.expired,
 		Delete:      e.delete,

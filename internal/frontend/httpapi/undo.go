@@ -10,6 +10,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/undo"
 )
@@ -31,6 +32,9 @@ func (c *Call) serveUndo() error {
 	u, err := c.newUndo()
 	if err != nil {
 		return err
+	}
+	if !c.mutates() && c.wantsNDJSON() {
+		return c.longRead(u.export)
 	}
 	if err := c.longRead(u.run); err != nil {
 		return u.stopped(err)
@@ -57,7 +61,9 @@ func (c *Call) newUndo() (*undoCall, error) {
 	if err := c.checkUndoOptions(keys); err != nil {
 		return nil, err
 	}
-	if !c.opt.has(optChange) { // a change has only the keys that the client may read
+	// A change has only the keys that the client may read, and the keys in a body are checked one by one.
+	readsOnlyBody := c.opt.isOn(optRestore) && !c.opt.isOn(optDelete)
+	if !c.opt.has(optChange) && !readsOnlyBody {
 		if err := c.req.CheckRead(keys.Spans()...); err != nil {
 			return nil, err
 		}
@@ -115,12 +121,9 @@ func (u *undoCall) reserve(bytes int) error {
 
 var errChangedSincePlan = errors.New("a key has changed since the plan was made")
 
-// apply executes one transaction. As in an import, each has its own deadline, unless the request sets a timeout.
+// apply executes one transaction.
 func (u *undoCall) apply(txn *kv.Txn) error {
 	c := u.c
-	if !c.opt.has(optTimeout) {
-		c.req.Deadline = time.Now().Add(u.timeout)
-	}
 	if c.bodyPending { // if the read deadline passes, HTTP/2 aborts the body, even while nothing is being read
 		c.setReadDeadline(time.Time{})
 	}
@@ -129,7 +132,7 @@ func (u *undoCall) apply(txn *kv.Txn) error {
 		command.IdempotencyKey = c.idempotencyKey(nil)
 	}
 
-	res, err := c.execute(command)
+	res, err := u.execute(command)
 	if err != nil {
 		return err
 	}
@@ -146,6 +149,32 @@ func (u *undoCall) apply(txn *kv.Txn) error {
 	err = c.resizeBody(-u.reserved)
 	u.reserved = 0
 	return err
+}
+
+const (
+	maxHeapWait   = time.Minute // for each transaction; covers several of the garbage collections in package quota
+	heapWaitPause = 250 * time.Millisecond
+)
+
+// execute executes a command, and waits while the heap is short: the earlier transactions of an undo can cause that,
+// until their log entries and snapshots are released. As in an import, each attempt has its own deadline, unless the
+// request sets a timeout.
+func (u *undoCall) execute(command kv.Command) (kv.Result, error) {
+	c := u.c
+	start := time.Now()
+	for {
+		if !c.opt.has(optTimeout) {
+			c.req.Deadline = time.Now().Add(u.timeout)
+		}
+		res, err := c.execute(command)
+		mayPass := errors.Is(err, errs.HeapLow) || errors.Is(err, errs.MemberFull)
+		if !mayPass || time.Since(start) >= maxHeapWait {
+			return res, err
+		}
+		if wait.Sleep(c.req.Context, heapWaitPause) != nil || c.checkProgress() != nil {
+			return res, err
+		}
+	}
 }
 
 // stopped returns the error for an undo that has failed, with what it has applied.
@@ -166,7 +195,7 @@ func (u *undoCall) stopped(err error) error {
 	case applied == 0:
 		return err
 	default:
-		failure.hint = problem.Hint + "; then repeat the undo with a new plan, to bring back the rest"
+		failure.hint = problem.Hint + "; then bring back the rest with a new plan"
 	}
 
 	failure.detail = problem.Detail + "; " + progress

@@ -1,16 +1,19 @@
 package httpapi
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
 )
@@ -392,4 +395,69 @@ func TestUndoChangeWithFewRights(t *testing.T) {
 		{call: "POST /v1/undo?change=3-4&match=*&events=delete", headers: asApp, status: 200, text: `~"put":0,"deleted":0,"skipped":0`},
 		{call: "GET /b/secret", headers: asRoot, status: 404},
 	})
+}
+
+// shortBackend rejects commands with err until a certain time.
+type shortBackend struct {
+	*referenceBackend
+	err   error
+	until time.Time
+}
+
+func (b *shortBackend) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	if time.Now().Before(b.until) {
+		return kv.Result{}, b.err
+	}
+	return b.referenceBackend.Propose(ctx, c)
+}
+
+func TestUndoWaitsForHeap(t *testing.T) {
+	for _, row := range []struct {
+		err          error
+		lasts, waits time.Duration
+		status       int
+	}{
+		{errs.HeapLow, 30 * time.Second, 30 * time.Second, http.StatusOK},
+		{errs.MemberFull, time.Second, time.Second, http.StatusOK},
+		{errs.HeapLow, time.Hour, maxHeapWait, http.StatusInsufficientStorage},
+		{errs.MemoryLow, time.Second, 0, http.StatusInsufficientStorage},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			b := &shortBackend{newReference(t), row.err, start.Add(row.lasts)}
+			b.do(put("a", "1"), del("a"))
+			a := ask(t, newTestAPIOver(b, b.fake, testLimits()), "POST", "/v1/undo?change=2", "")
+			if waited := time.Since(start); a.Status != row.status || waited != row.waits {
+				t.Errorf("%v for %v: %d after %v", row.err, row.lasts, a.Status, waited)
+			}
+		})
+	}
+}
+
+// With overwrite, a key of the plan may get a newer value, but not a lease.
+func TestUndoOverwritesNewerValue(t *testing.T) {
+	_, b, addr := serveReference(t)
+	b.do(put("a", "old"), put("b", "old"), put("unlisted", "old"), put("a", "bad"), del("b"), put("unlisted", "new"))
+	runScenario(t, addr, b, `
+		PUT /b?ttl=1h leased
+		204
+
+		POST /v1/undo?match=*&revision=3&base=5&overwrite
+		412 ~ nothing was applied
+
+		PUT /b newer
+		204
+
+		POST /v1/undo?match=*&revision=3&base=5&overwrite
+		200 = {"put":2,"deleted":0,"skipped":0,"revision":10,"first_revision":9}
+
+		GET /unlisted
+		200 = new
+
+		POST /v1/undo?match=*&change=9-10
+		200 ~ "put":2,
+
+		GET /b
+		200 = newer
+	`)
 }

@@ -234,7 +234,7 @@ func (u *undoCall) fromDeleteBeforeHistory(state *kv.State) (undo.Source, error)
 	if err != nil {
 		return nil, err
 	}
-	return u.useBackup(h, b, api.Fallback{LostUntil: h.FirstTime(), LostUntilRevision: h.Compacted()}), nil
+	return u.useBackup(h, b, api.Fallback{LostUntil: h.FirstTime(), LostUntilRevision: h.Compacted()})
 }
 
 // fromBackupAtRevision returns the newest backup up to a revision. A request with a base applies a plan that the user
@@ -261,16 +261,23 @@ func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api
 	if err != nil {
 		return nil, err
 	}
-	return u.useBackup(h, b, lost), nil
+	return u.useBackup(h, b, lost)
 }
 
-// useBackup records in the plan that the keys come from a backup, and returns them.
-func (u *undoCall) useBackup(h kv.History, b api.Backup, lost api.Fallback) undo.Source {
+// useBackup records in the plan that the keys come from a backup, and returns them. The backup may be older
+// than the requested moment, so keys that differ from it may be right. It therefore only recreates missing keys.
+func (u *undoCall) useBackup(h kv.History, b api.Backup, lost api.Fallback) (undo.Source, error) {
+	if u.Overwrite || u.Delete {
+		failure := beyondHistory(h)
+		failure.detail += "; a backup that the member chooses only recreates missing keys"
+		failure.hint = "omit overwrite and delete, or use them with pontoon restore " + u.backupName(b) + " --prefix P"
+		return nil, failure
+	}
 	lost.HistorySince = h.FirstTime()
 	u.Plan.Backup = &lost
 	u.Plan.Revision = b.Revision
 	u.Plan.Time = b.Time
-	return u.complete(u.readBackup(b))
+	return u.readBackup(b), nil
 }
 
 var (
@@ -346,11 +353,16 @@ func (u *undoCall) unreadableBackups(h kv.History, err error) error {
 	return failure
 }
 
-func (u *undoCall) encryptedBackup(h kv.History, b api.Backup) error {
-	name := "BACKUP"
+// backupName returns the argument for pontoon restore, which is a placeholder unless the client may know the name.
+func (u *undoCall) backupName(b api.Backup) string {
 	if u.mayListBackups() {
-		name = b.Name
+		return b.Name
 	}
+	return "BACKUP"
+}
+
+func (u *undoCall) encryptedBackup(h kv.History, b api.Backup) error {
+	name := u.backupName(b)
 	failure := beyondHistory(h)
 	failure.detail += "; the backup of " + b.Time.Format(time.RFC3339) + " is encrypted, so this member cannot read it"
 	failure.hint = "use its private key, and select the same keys: pontoon restore " + name + " --identity FILE --prefix P"
@@ -434,10 +446,16 @@ func (u *undoCall) visitIfSelected(l *BackupLine, visit func(*undo.Version) erro
 	if l.Key == "" || !u.keys.Has(l.Key) {
 		return nil
 	}
+	if key := kv.SingleKey(l.Key); !u.c.req.MayRead(key) { // unlike CheckRead, it does not remember each key
+		if err := u.c.req.CheckRead(key); err != nil {
+			return err
+		}
+	}
 	return visit(&undo.Version{
 		Key:         l.Key,
 		Value:       bytes.Clone(l.Value),
 		ModRevision: l.ModRevision,
+		ReplacedBy:  l.Replaces,
 		Exists:      !l.Delete,
 		Leased:      l.Leased || l.Expired,
 	})

@@ -204,7 +204,9 @@ func TestUndoFromBackup(t *testing.T) {
 		{call: "POST /v1/undo?prefix=a/", headers: asReader, status: 403, code: api.CodeForbidden},
 		{call: "POST /v1/undo?prefix=a/&revision=4&base=6", headers: asApp, status: 410, text: "~make a new plan"},
 
-		{call: "POST /v1/undo?prefix=a/&revision=4&base=8&delete", headers: asApp, status: 200, text: `~"put":1,"deleted":2,`},
+		{call: "POST /v1/undo?prefix=a/&revision=4&base=8&delete", headers: asApp, status: 410, text: "~restore BACKUP"},
+		{call: "POST /v1/undo?prefix=a/&overwrite", headers: asRoot, status: 410, text: "~restore /hidden/4"},
+		{call: "POST /v1/undo?prefix=a/&revision=4&base=8", headers: asApp, status: 200, text: `~"put":1,"deleted":0,`},
 		{call: "GET /a/1", headers: asApp, status: 200, text: "second"},
 		{call: "GET /b/gone", headers: asRoot, status: 404},
 	})

@@ -1,0 +1,66 @@
+package httpapi
+
+import (
+	"fmt"
+	"net/http"
+
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/data/undo"
+)
+
+// export sends the plan as a backup with one line for each key that the plan changes. A request with restore=true can
+// apply any of these lines later, without the history and without the base: each line names the version it replaces.
+func (u *undoCall) export() error {
+	c := u.c
+	source, err := u.prepare()
+	if err != nil {
+		return err
+	}
+	if err := c.req.StillAllowed(); err != nil {
+		return err
+	}
+
+	c.setRevision(u.Base.Revision())
+	p := c.startPieces(headerNDJSON)
+	end := api.Trailer{End: true, Revision: u.Plan.Revision}
+	u.Save = func(v undo.Version) error {
+		end.Items++
+		p.version(&v)
+		return p.err
+	}
+	err = u.Run(source)
+
+	switch {
+	case err == nil:
+		p.buf = appendLine(p.buf, end)
+		p.done()
+		return nil
+	case !p.begun:
+		p.release()
+		return err
+	case p.err != nil:
+		c.counted = statusClientClosed
+	default:
+		c.counted = http.StatusInternalServerError
+		c.api.log.Error("export of a plan aborted", zap.Error(err))
+	}
+	// panic: this makes net/http abort the response, so that clients do not mistake its end for the end of the plan.
+	panic(http.ErrAbortHandler)
+}
+
+// version appends the line that brings a version back.
+func (p *pieces) version(v *undo.Version) {
+	e := api.Entry{Key: v.Key, Value: v.Value, ModRevision: v.ModRevision}
+	if v.Exists && v.Value == nil {
+		e.Value = []byte{} // nil would omit the field
+	}
+	p.buf = e.StreamJSON(p.buf, p.spill)
+	p.buf = p.buf[:len(p.buf)-1] // the closing brace
+	if !v.Exists {
+		p.buf = append(p.buf, `,"delete":true`...)
+	}
+	p.buf = fmt.Appendf(p.buf, `,"replaces":%d}`+"\n", v.ReplacedBy)
+	p.next()
+}
