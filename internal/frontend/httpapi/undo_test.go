@@ -105,7 +105,7 @@ func TestUndo(t *testing.T) {
 		PUT /a/changed 3
 		204
 
-		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9&overwrite
+		POST /v1/undo?prefix=a/&change=6-7&base=9
 		412 precondition_failed
 
 		GET /a/gone
@@ -116,7 +116,7 @@ func TestUndo(t *testing.T) {
 
 		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
 		  Idempotency-Key: k
-		200 = {"put":1,"deleted":0,"skipped":1,"revision":12}
+		200 = {"put":1,"deleted":0,"skipped":1,"revision":12,"first_revision":12}
 
 		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
 		  Idempotency-Key: k
@@ -130,7 +130,7 @@ func TestUndo(t *testing.T) {
 		404
 
 		POST /v1/undo?prefix=a/&match=*gone&revision=5&overwrite&delete
-		200 = {"put":2,"deleted":1,"skipped":1,"revision":13}
+		200 = {"put":2,"deleted":1,"skipped":1,"revision":15,"first_revision":13}
 
 		GET /a/changed
 		200 = 1
@@ -210,7 +210,7 @@ func TestUndoLatestDelete(t *testing.T) {
 		204
 
 		POST /v1/undo?prefix=a/1&prefix=a/2&base=12
-		200 = {"put":1,"deleted":0,"skipped":0,"revision":14}
+		200 = {"put":1,"deleted":0,"skipped":0,"revision":14,"first_revision":14}
 
 		GET /a/1
 		200 = one
@@ -262,7 +262,7 @@ func TestUndoChange(t *testing.T) {
 		200 ~ "base":7,"create":{"count":0},"overwrite":{"count":0},"delete":{"count":0},
 
 		POST /v1/undo?change=3-6&prefix=a/&base=7
-		200 = {"put":1,"deleted":1,"skipped":0,"revision":8}
+		200 = {"put":1,"deleted":1,"skipped":0,"revision":9,"first_revision":8}
 
 		GET /a/1
 		200 = good
@@ -274,7 +274,7 @@ func TestUndoChange(t *testing.T) {
 		200 = other
 
 		# An undo can be undone.
-		POST /v1/undo?change=8
+		POST /v1/undo?change=8-9&match=*
 		200 ~ "put":2,"deleted":0
 
 		GET /a/3
@@ -307,7 +307,7 @@ func TestUndoInSeveralTransactions(t *testing.T) {
 
 		POST /v1/undo?change=6&base=6
 		  Idempotency-Key: k
-		200 = {"put":5,"deleted":0,"skipped":0,"revision":9}
+		200 = {"put":5,"deleted":0,"skipped":0,"revision":11,"first_revision":7}
 
 		GET /v1/kv/e
 		200 ~ eeee
@@ -391,7 +391,7 @@ func TestUndoChangeWithFewRights(t *testing.T) {
 		{call: "GET /v1/undo?change=2", headers: asReader, status: 200, text: `~"base":4,"create":{"count":0},"overwrite":{"count":0}`},
 		{call: "GET /v1/undo?change=4", headers: asReader, status: 200, text: onlyA1},
 		{call: "POST /v1/undo?change=4", headers: asReader, status: 403, code: api.CodeForbidden},
-		{call: "POST /v1/undo?change=4", headers: asApp, status: 200, text: `{"put":1,"deleted":0,"skipped":0,"revision":5}`},
+		{call: "POST /v1/undo?change=4", headers: asApp, status: 200, text: `{"put":1,"deleted":0,"skipped":0,"revision":5,"first_revision":5}`},
 		{call: "POST /v1/undo?change=3-4&match=*&events=delete", headers: asApp, status: 200, text: `~"put":0,"deleted":0,"skipped":0`},
 		{call: "GET /b/secret", headers: asRoot, status: 404},
 	})
