@@ -62,7 +62,7 @@ func TestConsoleRecent(t *testing.T) {
 	b.waitFor("document.activeElement.value === 'Undo'")
 	admin.Want(http.StatusNotFound, "GET", "/v1/kv/app/a", "")
 	b.press(kb.Enter)
-	b.waitForText("#notice", "2 keys are back.")
+	b.waitForText("#undone", "2 keys are back.")
 	admin.Get("app/b", "second")
 	b.waitForText("#actions li:first-child", "wrote 2 keys under app/")
 	b.waitFor("document.activeElement === " + undoButton("deleted 2 keys")) // the row has kept the focus
@@ -70,7 +70,7 @@ func TestConsoleRecent(t *testing.T) {
 	b.undoRow("wrote 2 keys under app/")
 	b.waitForText("#undo-plan", "Delete 2 keys")
 	b.click("#ask button", "Undo")
-	b.waitForText("#notice", "2 keys were deleted.")
+	b.waitForText("#undone", "2 keys were deleted.")
 	admin.Want(http.StatusNotFound, "GET", "/v1/kv/app/a", "")
 }
 
@@ -95,7 +95,7 @@ func TestConsoleOnlyDeletes(t *testing.T) {
 	b.waitForText("#actions li:only-child", "deleted jobs/nightly")
 	b.undoRow("deleted jobs/nightly")
 	b.click("#ask button", "Undo")
-	b.waitForText("#notice", "1 key is back.")
+	b.waitForText("#undone", "1 key is back.")
 	member.Get("jobs/weekly", "stays")
 	b.click("#actions a", "jobs/nightly")
 	b.waitForText("#content", "first")
@@ -188,4 +188,18 @@ func TestConsoleRecentRequests(t *testing.T) {
 	b.eval("held[2].answer()")
 	b.waitFor("!document.querySelector('#recent-error').checkVisibility()")
 	wantRequests(3) // a slow request is followed by a long pause
+}
+
+// A row shows when it ended, and has no button if the member offers no undo.
+func TestConsoleRecentRow(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("a", "x")
+	b := newTab(t, 1280, 800, `const direct = fetch;
+		const items = [{first_revision: 2, last_revision: 9, written: 2, prefix: 'locks/', undo: '',
+			time: '2020-01-02T10:00:00', last_time: '2020-01-02T10:05:00'}];
+		window.fetch = async (url, options) => url.includes('/v1/changes') ? Response.json({items}) : direct(url, options);`)
+	b.open(member.URL)
+	b.waitForText("#actions li", "from 2020-01-02 10:00:00 until 2020-01-02 10:05:00")
+	b.waitFor("!" + undoButton("locks/") + ".checkVisibility()")
 }

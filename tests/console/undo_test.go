@@ -5,10 +5,12 @@ package console
 import (
 	"fmt"
 	"net/http"
+	"os/exec"
 	"strings"
 	"testing"
 
 	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -48,7 +50,7 @@ func TestConsoleUndo(t *testing.T) {
 	member.Put("logs/b", "written in the meantime")
 	b.click("#ask button", "Undo")
 	b.waitForText("#undo-failure", "a key has changed since the plan was made; nothing was applied")
-	b.waitForText("#undo-plan", "Keep 1 key that changed again since")
+	b.waitForText("#undo-plan", "Create 1 key. Keep 1 key that changed again since")
 	member.Want(http.StatusNotFound, "GET", "/v1/kv/logs/a", "")
 	b.click("#undo-overwrite", "")
 	b.waitForText("#undo-plan", "Overwrite 1 key")
@@ -61,6 +63,8 @@ func TestConsoleUndo(t *testing.T) {
 	b.waitForText("#content", "a mistake")
 	b.click("#undo", "Undo changes")
 	b.waitForText("#undo-plan", "Overwrite 1 key") // only the latest version, although the writes are one action
+	b.waitForText("#undo-plan del", "a mistake")
+	b.waitForText("#undo-plan ins", "a good value")
 	b.click("#ask button", "Undo")
 	b.waitForText("#content", "a good value")
 }
@@ -111,7 +115,7 @@ func TestConsoleLongRevisions(t *testing.T) {
 	}
 }
 
-// A folder's undo offers its latest delete, even if there were writes since. Other changes can be selected.
+// A folder's undo offers its only delete, even if there were writes since. Other changes can be selected.
 func TestConsoleUndoFolder(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
@@ -133,7 +137,7 @@ func TestConsoleUndoFolder(t *testing.T) {
 	b.waitForText("#undo-plan", "Create 2 keys")
 	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/logs/c", "") // is now the latest delete, but not in the plan
 	b.click("#ask button", "Undo")
-	b.waitForText("#notice", "2 keys are back.")
+	b.waitForText("#undone", "2 keys are back.")
 	member.Get("logs/a", "first")
 	member.Want(http.StatusNotFound, "GET", "/v1/kv/logs/c", "")
 }
@@ -160,21 +164,54 @@ func TestConsoleUndoFromBackup(t *testing.T) {
 	b.waitForText("#undo-plan .warning", "cannot be recovered.")
 	b.waitForText("#undo-plan", "Create 1 key")
 	b.checkLegible()
+
+	b.click("#undo-overwrite", "") // a backup that the member chooses only recreates keys
+	b.waitForText("#undo-command", "pontoon restore ")
+	b.waitForText("#undo-command", ".ndjson")
+	b.waitForText("#undo-command", " --prefix app/ --overwrite --endpoints "+member.URL)
+	b.waitFor(undoIsDisabled)
+	b.checkLegible()
+	b.click("#undo-overwrite", "")
+	b.waitForText("#undo-plan", "Create 1 key")
 	b.click("#ask button", "Undo")
-	b.waitForText("#notice", "1 key is back.")
+	b.waitForText("#undone", "1 key is back.")
 	member.Get("app/gone", "in the backup")
 }
 
-// A plan that needs several transactions says so. Its requests have no timeout, and if the response to the undo is
-// lost, the page shows a new plan instead of repeating the request.
+// For a plan that needs several transactions, the page shows a command that a shell can run as it is.
 func TestConsoleUndoLarge(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
 	value := strings.Repeat("x", 500<<10)
-	for i := range 10 {
-		member.Put(fmt.Sprint("large/", i), value)
+	b := newTab(t, 1280, 800)
+	for _, folder := range []string{"it%27s%20%2B%24x%C3%A4/", "it%27s%20%5C%ff/"} {
+		for i := range 10 {
+			member.Put(fmt.Sprint(folder, i), value)
+		}
+		for i := range 10 {
+			member.Want(http.StatusNoContent, "DELETE", fmt.Sprint("/v1/kv/", folder, i), "")
+		}
+		b.open(member.URL)
+		b.undoRow("deleted 10 keys")
+		b.waitForText("#undo-plan .warning", "too large for one transaction")
+		b.waitFor(undoIsDisabled)
+		b.checkLegible()
+		arguments := strings.TrimPrefix(b.eval("document.querySelector('#undo-command').innerText"), "pontoon")
+		out, err := exec.Command("bash", "-c", pontoontest.Binary(t)+arguments+" --yes").CombinedOutput()
+		if err != nil {
+			t.Fatalf("pontoon%s: %v\n%s", arguments, err, out)
+		}
+		member.Get(folder+"9", value)
 	}
-	member.Want(http.StatusOK, "DELETE", "/v1/kv?prefix=large/", "")
+}
+
+// The requests of an undo have no timeout. If the response is lost, the page shows a new plan instead of repeating the
+// request.
+func TestConsoleUndoLostResponse(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("logs/a", "first")
+	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/logs/a", "")
 	b := newTab(t, 1280, 800, `const direct = fetch, timeout = AbortSignal.timeout;
 		AbortSignal.timeout = ms => Object.assign(timeout.call(AbortSignal, ms), {isTimeout: true});
 		let plans = 0;
@@ -190,12 +227,11 @@ func TestConsoleUndoLarge(t *testing.T) {
 			throw new TypeError('Failed to fetch');
 		};`)
 	b.open(member.URL)
-	b.undoRow("deleted 10 keys under large/")
+	b.undoRow("deleted logs/a")
 	b.waitForText("#undo-plan", "Could not make a plan: busy; wait.")
 	b.waitFor(undoIsDisabled)
 	b.click("#undo-plan button", "Retry")
-	b.waitForText("#undo-plan", "Create 10 keys")
-	b.waitForText("#undo-plan .warning", "too large for one transaction")
+	b.waitForText("#undo-plan", "Create 1 key")
 	b.click("#ask button", "Undo")
 	b.waitForText("#ask", "Applying the plan")
 	b.waitFor("window.loseResponse && !loseResponse()")
@@ -203,5 +239,83 @@ func TestConsoleUndoLarge(t *testing.T) {
 	b.waitForText("#undo-plan", "Nothing to undo")
 	b.waitFor(undoIsDisabled)
 	b.waitFor("posts === 1")
-	member.Get("large/9", value)
+	member.Get("logs/a", "first")
+}
+
+// If keys are missing after several deletes, the user selects one. The page says that the history is incomplete.
+func TestConsoleUndoCandidates(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	for _, key := range []string{"shop/config/a", "shop/config/b", "shop/name"} {
+		member.Put(key, "x")
+	}
+	member.Want(http.StatusNoContent, "DELETE", "/v1/changes?all=true", "")
+	member.Want(http.StatusOK, "DELETE", "/v1/kv?prefix=shop/config/", "")
+	member.Put("shop/jobs/1", "x")
+	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/shop/jobs/1", "")
+	b := newTab(t, phoneWidth, phoneHeight)
+	b.open(member.URL)
+	b.undoFolder("shop/")
+	b.waitForText("#undo-plan .candidate", "deleted shop/jobs/1")
+	b.waitForText("#undo-plan .warning", "history")
+	b.waitFor(undoIsDisabled)
+	b.eval("document.querySelector('#ask').scrollTop = 1e6") // so that no text is behind the buttons
+	b.checkLegible()
+	b.click("#undo-plan .candidate", "deleted 2 keys under shop/config/")
+	b.waitForText("#undo-plan", "Create 2 keys")
+	b.click("#ask button", "Undo")
+	b.waitForText("#undone", "2 keys are back.")
+	b.waitForText("#list .folder", "3 keys")
+	member.Get("shop/config/a", "x")
+	member.Want(http.StatusNotFound, "GET", "/v1/kv/shop/jobs/1", "")
+}
+
+// Undo deletes a new key only if the user selects its creation.
+func TestConsoleUndoCreation(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("new", "only value")
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#keys/new")
+	b.click("#undo", "Undo changes")
+	b.waitForText("#undo-plan", "The latest change created this key")
+	b.click("#undo-overwrite", "")
+	b.waitForText("#undo-plan", "The latest change created this key")
+	b.waitFor(undoIsDisabled)
+	b.choose("#undo-when", 1)
+	b.waitForText("#undo-plan del", "only value")
+	b.click("#ask button", "Undo")
+	b.waitForText("#undone", "1 key was deleted.")
+}
+
+// The undo of a row, and its reversal, change no other keys, even if the row's folder is not text.
+func TestConsoleUndoExactRow(t *testing.T) {
+	t.Parallel()
+	const folder = "shop/%ff%20%2B%26/"
+	member := consoleCluster(t, 1).Procs[1]
+	admin := createAdmin(member)
+	token := admin.CreateToken("deploy", `{"prefix":"shop/","access":"write"}`)
+	member.As(token).Put(folder+"a", "x")
+	admin.Put("shop/orders/1", "stays")
+	member.As(token).Put(folder+"b", "x")
+	admin.Want(http.StatusCreated, "PUT", "/v1/kv/shop/lock?ttl=1h", "held")
+	b := newTab(t, 1280, 800, useToken(token))
+	b.open(member.URL)
+	b.undoRow("wrote 2 keys")
+	b.waitFor("!" + undoButton("shop/lock"))
+	b.waitForText("#undo-plan", "Delete 2 keys")
+	b.click("#ask button", "Undo")
+	b.waitForText("#undone", "2 keys were deleted.")
+	admin.Get("shop/orders/1", "stays")
+	b.checkLegible()
+
+	admin.Put("shop/orders/2", "stays")
+	b.click("#undone button", "Reverse")
+	b.waitForText("#undo-plan", "Create 2 keys")
+	b.click("#ask button", "Undo")
+	b.waitForText("#undone", "2 keys are back.")
+	admin.Get(folder+"a", "x")
+	admin.Get("shop/orders/2", "stays")
+	b.click("#undone button", "Dismiss")
+	b.waitFor("!document.querySelector('#undone').checkVisibility()")
 }

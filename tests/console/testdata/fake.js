@@ -61,10 +61,13 @@
 
   function tell(event) {
     const deleted = Number(event.type === 'delete');
+    const time = new Date().toISOString();
     actions.push({
       first_revision: revision,
       last_revision: revision,
-      time: new Date().toISOString(),
+      time,
+      last_time: time,
+      undo: `change=${revision}`,
       by: 'shop',
       key: event.entry.key,
       written: 1 - deleted,

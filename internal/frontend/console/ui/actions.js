@@ -13,7 +13,7 @@ export async function listActions(options, isWanted) {
   return list;
 }
 
-// changeOf returns the value of the "change" option that selects an action for an undo: 17, or 17-42 for a series.
+// changeOf returns the revisions of an action or of an undo's result: 17, or 17-42 for a series.
 export function changeOf({first_revision, last_revision}) {
   return first_revision === last_revision ? `${first_revision}` : `${first_revision}-${last_revision}`;
 }
@@ -37,10 +37,9 @@ export function effectOf({key, prefix, written, deleted}) {
   return prefix.endsWith('/') ? `${text} under ` : `${text} starting with `;
 }
 
-// periodOf returns when an action took place. It includes the end time if the action wrote a single key repeatedly.
+// periodOf returns when an action began and, if that is another second, when it ended.
 export function periodOf({key, first_revision, last_revision, time, last_time}) {
+  const period = time === last_time ? formatTime(time) : `from ${formatTime(time)} until ${formatTime(last_time)}`;
   const isRepeated = key && first_revision < last_revision;
-  if (!isRepeated) return formatTime(time);
-  if (time === last_time) return `repeatedly, ${formatTime(time)}`;
-  return `repeatedly, from ${formatTime(time)} until ${formatTime(last_time)}`;
+  return isRepeated ? `repeatedly, ${period}` : period;
 }

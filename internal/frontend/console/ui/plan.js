@@ -1,7 +1,8 @@
 // The text of an undo's plan, and of its result. The wording follows pontoon undo, in internal/cli/undo.go.
 
-import {el, keyOf, keyText, plural} from './lib.js';
-import {authorOf, changeOf} from './actions.js';
+import {el, keyOf, keyText, plural, toKey} from './lib.js';
+import {authorOf, changeOf, effectOf, nameOf, periodOf} from './actions.js';
+import {diff} from './formats.js';
 import {localTime} from './times.js';
 
 const shownKeys = 5; // of each group
@@ -16,23 +17,46 @@ const groups = {
 
 export const changesKeys = plan => plan.create.count + plan.overwrite.count + plan.delete.count > 0;
 
-const warning = text => el('p', {className: 'warning'}, text);
+export const warning = text => el('p', {className: 'warning'}, text);
 
-// describePlan returns the elements that show a plan for a change or a backup. Warnings precede the keys, so that
-// they are visible without scrolling.
+// describePlan returns the elements that show a plan for a change or a backup.
 export function describePlan(plan) {
-  const parts = [plan.backup ? warning(describeBackup(plan)) : describeChange(plan.change)];
-  if (plan.not_atomic)
-    parts.push(warning('This plan is too large for one transaction, so clients may see it partly applied.'));
-  parts.push(...(plan.warnings ?? []).map(warning));
-  for (const [group, heading] of Object.entries(groups)) parts.push(...describeGroup(plan[group], heading));
+  const title = plan.backup ? warning(describeBackup(plan)) : describeChange(plan.change);
+  const parts = [title, ...describeTotals(plan), ...describeKeys(plan)];
   if (!changesKeys(plan)) parts.push(el('h3', {}, 'Nothing to undo'));
   return parts;
 }
 
+// describeTotals summarizes a plan with several groups, because the values of the first may fill the screen.
+function describeTotals(plan) {
+  const used = Object.keys(groups).filter(group => plan[group].count > 0);
+  const sentences = used.map(group => `${groups[group](plural(plan[group].count, 'key'))}.`);
+  return used.length > 1 ? [el('p', {}, sentences.join(' '))] : [];
+}
+
+// describeKeys returns the groups of keys in a plan, with the differences from their current values.
+export function describeKeys(plan) {
+  const values = new Map(plan.values?.map(value => [toKey(value.key), value]));
+  return Object.entries(groups).flatMap(([group, heading]) => describeGroup(plan[group], heading, values));
+}
+
+// describeCandidates returns a button for each delete that the user may have meant. It calls select with its action.
+export function describeCandidates({candidates, candidate_count}, select) {
+  const parts = [el('h3', {}, `${plural(candidate_count, 'delete')} can be undone. Select one to see its plan.`)];
+  if (candidate_count > candidates.length)
+    parts.push(el('p', {className: 'quiet'}, 'These are the largest and the newest. For others, use pontoon history.'));
+  for (const action of candidates.toSorted((a, b) => b.deleted - a.deleted)) {
+    const what = el('span', {}, effectOf(action) + nameOf(action));
+    const facts = el('small', {}, `${periodOf(action)}, by ${authorOf(action)}`);
+    parts.push(el('button', {type: 'button', className: 'candidate', onclick: () => select(action)}, what, facts));
+  }
+  return parts;
+}
+
 function describeChange(action) {
-  const author = el('bdi', {}, authorOf(action));
-  return el('p', {}, `Undo revision ${changeOf(action)} (${localTime(action.time)}, by `, author, '):');
+  const hasAuthor = action.by || action.expired; // a range may have several
+  const author = hasAuthor ? [', by ', el('bdi', {}, authorOf(action))] : [];
+  return el('p', {}, `Undo revision ${changeOf(action)} (${localTime(action.time)}`, ...author, '):');
 }
 
 // describeBackup says why a plan uses a backup, and what the backup lacks.
@@ -49,11 +73,21 @@ function describeBackup({revision, time, backup}) {
   return `${text} Changes between ${lost} cannot be recovered.`;
 }
 
-function describeGroup({count, items = []}, heading) {
+function describeGroup({count, items = []}, heading, values) {
   if (!count) return [];
-  const names = items.slice(0, shownKeys).map(item => keyText(keyOf(item)));
-  if (count > names.length) names.push('…');
-  return [el('h3', {}, heading(plural(count, 'key'))), ...names.map(name => el('p', {className: 'key'}, name))];
+  const keys = items.slice(0, shownKeys).map(keyOf);
+  const parts = [el('h3', {}, heading(plural(count, 'key')))];
+  for (const key of keys) {
+    parts.push(el('p', {className: 'key'}, keyText(key)));
+    if (values.has(key)) parts.push(describeValue(values.get(key)));
+  }
+  if (count > keys.length) parts.push(el('p', {className: 'quiet'}, `and ${plural(count - keys.length, 'more key')}`));
+  return parts;
+}
+
+function describeValue({current, restored}) {
+  const entryOf = value => (value === undefined ? null : {value});
+  return el('div', {className: 'diff'}, ...diff(entryOf(current), entryOf(restored)));
 }
 
 // describeResult returns a sentence such as "500 keys are back."

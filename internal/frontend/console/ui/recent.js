@@ -78,7 +78,7 @@ $('only-deletes').onchange = () => {
 function draw({items, since}) {
   drawRows(items);
   setText($('recent-error'), '');
-  setText($('recent-note'), describeEnd(items.length, since));
+  setText($('recent-note'), `${describeEnd(items.length, since)} Keys with leases, such as locks, are not listed.`);
 }
 
 function describeEnd(count, since) {
@@ -125,9 +125,10 @@ function fillRow(row, action) {
   else name.removeAttribute('href');
 
   const button = row.querySelector('button');
-  button.hidden = action.key ? !mayWrite(toKey(action.key)) : !mayWriteSome(toKey(action.prefix || ''));
+  const isAllowed = action.key ? mayWrite(toKey(action.key)) : mayWriteSome(toKey(action.prefix || ''));
+  button.hidden = !action.undo || !isAllowed;
   button.ariaLabel = `Undo: ${effectOf(action)}${nameOf(action)}`;
   button.onclick = async () => {
-    if (await undoChange(action, onlyDeletes())) updateNow();
+    if (await undoChange(action.undo)) updateNow();
   };
 }

@@ -1,55 +1,74 @@
 // The undo dialog. The user picks a change, sees the member's plan, and confirms it.
+//
+// A request is a URL-encoded query for /v1/undo. The request that undoes an action comes from the member, and is never
+// decoded on its way back, because its keys can be binary.
 
-import {$, el, explain, get, home, keyPath, keyText, once, parentsOf, query} from './lib.js';
-import {authorOf, changeOf, effectOf, listActions, nameOf} from './actions.js';
+import {$, el, explain, get, keyPath, keyText, once, parentsOf, query} from './lib.js';
+import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './actions.js';
+import {describeCommand} from './command.js';
 import {ask, field} from './dialog.js';
 import {interruptLongRead, longRead} from './longread.js';
-import {changesKeys, describePlan, describeResult} from './plan.js';
+import {changesKeys, describeCandidates, describeKeys, describePlan, describeResult, warning} from './plan.js';
 import {mayWrite} from './rights.js';
-import {formatTime} from './times.js';
+import {formatTime, localTime} from './times.js';
 
-// undoChange offers to undo an action, or only its deletes. It reports whether the undo was applied.
-export function undoChange(action, onlyDeletes) {
-  const options = {change: changeOf(action), events: onlyDeletes ? 'delete' : undefined};
-  return new UndoDialog([], () => options).run();
-}
+// undoChange offers the undo in a request. It reports whether the undo was applied.
+export const undoChange = request => new UndoDialog({fields: [], read: () => ({request})}).run();
 
 // undoKeys offers to undo a change of {key} or {prefix}, or of a folder above it, which may no longer exist.
-export function undoKeys(target) {
-  const folders = parentsOf(target.key ?? target.prefix).filter(prefix => prefix !== target.prefix && mayWrite(prefix));
-  const targets = [target, ...folders.reverse().map(prefix => ({prefix}))];
-  const what = el('select', {id: 'undo-what'}, ...targets.map(to => el('option', {}, keyText(to.key ?? to.prefix))));
-  const when = el('select', {id: 'undo-when'});
-  what.onchange = () => when.replaceChildren();
+export const undoKeys = target => new UndoDialog(new ChangePicker(target)).run();
 
-  async function choose(isWanted) {
-    const keys = targets[what.selectedIndex];
-    if (!when.length) {
-      const options = await (keys.key ? optionsForKey(keys.key, isWanted) : optionsForFolder(keys.prefix, isWanted));
-      if (!isWanted()) return null;
-      when.append(el('option', {value: ''}, 'The latest delete'), ...options);
-      when.selectedIndex = keys.key && options.length ? 1 : 0; // for a single key, its latest change
-    }
-    return {...keys, change: when.value || undefined};
+// ChangePicker has the fields in which the user selects keys, and one of their changes.
+class ChangePicker {
+  what = el('select', {id: 'undo-what', onchange: () => this.when.replaceChildren()});
+  when = el('select', {id: 'undo-when'}); // the values are requests, except that the first is empty
+  fields = [field('Key or folder', this.what), field('Change', this.when)];
+
+  constructor(target) {
+    const folders = parentsOf(target.key ?? target.prefix).filter(prefix => prefix !== target.prefix);
+    const writable = folders.filter(mayWrite).reverse();
+    this.targets = [target, ...writable.map(prefix => ({prefix}))];
+    this.what.append(...this.targets.map(to => el('option', {}, keyText(to.key ?? to.prefix))));
   }
 
-  return new UndoDialog([field('Key or folder', what), field('Change', when)], choose).run();
+  // read returns the selected request, or null if it is no longer wanted. Until the user selects a change, the request
+  // has only the keys, and lookup is the {key} or {prefix} for which the member looks up a change.
+  async read(isWanted) {
+    const keys = this.targets[this.what.selectedIndex];
+    if (!this.when.length) {
+      const options = await (keys.key ? optionsForKey(keys.key, isWanted) : optionsForFolder(keys.prefix, isWanted));
+      if (!isWanted()) return null;
+      this.when.append(el('option', {value: ''}, keys.key ? 'The latest change' : 'Find deleted keys'), ...options);
+    }
+    return this.when.value ? {request: this.when.value} : {request: query(keys), lookup: keys};
+  }
+
+  // select selects an action, even one that is too old for the list of changes.
+  select(action) {
+    const isListed = [...this.when.options].some(option => option.value === action.undo);
+    if (!isListed) this.when.add(optionForAction(action), 1);
+    this.when.value = action.undo;
+  }
 }
 
 // optionsForKey offers each version, because an action may combine the mistake with the good write just before it.
 async function optionsForKey(key, isWanted) {
   const history = await longRead(`/v1/kv/${keyPath(key)}?history=20`, isWanted);
-  return history?.items.map(({mod_revision, time, deleted}) =>
-    el('option', {value: mod_revision}, `${formatTime(time)}: ${deleted ? 'deleted' : 'written'}`),
-  );
+  return history?.items.map(({mod_revision, version, time, deleted}) => {
+    const write = version === 1 ? 'created' : 'written';
+    const text = `${formatTime(time)}: ${deleted ? 'deleted' : write}`;
+    return el('option', {value: query({change: mod_revision, key})}, text);
+  });
 }
 
 async function optionsForFolder(prefix, isWanted) {
   const list = await listActions({prefix}, isWanted);
-  return list?.items.map(action => {
-    const text = `${formatTime(action.time)}: ${authorOf(action)} ${effectOf(action)}${nameOf(action)}`;
-    return el('option', {value: changeOf(action)}, text);
-  });
+  return list?.items.filter(action => action.undo).map(optionForAction);
+}
+
+function optionForAction(action) {
+  const text = `${authorOf(action)} ${effectOf(action)}${nameOf(action)} (${periodOf(action)})`;
+  return el('option', {value: action.undo}, text);
 }
 
 class UndoDialog {
@@ -57,21 +76,19 @@ class UndoDialog {
   // The plan gets the focus, because in a field, a repeat of the Enter key that opened the dialog would confirm it.
   output = el('div', {id: 'undo-plan', role: 'status', tabIndex: -1, autofocus: true});
   failure = el('p', {id: 'undo-failure', className: 'warning', role: 'alert'});
-  planned = null; // the query options that apply the plan on the screen
+  planned = null; // the request that applies the plan on the screen
   turn = 0; // only the responses to the latest choice count
 
-  // choose returns the query options of /v1/undo that the user has selected in the fields.
-  constructor(fields, choose) {
-    this.fields = fields;
-    this.choose = choose;
+  // picker is a ChangePicker, or an object with its fields and read that never asks for a lookup.
+  constructor(picker) {
+    this.picker = picker;
   }
 
   // run reports whether a plan was applied. After a failure it never repeats the request, but shows a new plan.
   async run() {
     while (await this.confirm()) {
       try {
-        const result = await apply(this.planned);
-        home.say(`${describeResult(result)} To reverse this, use the list of recent changes.`);
+        showResult(await apply(this.planned));
         return true;
       } catch (error) {
         this.failure.textContent = describeFailure(error);
@@ -82,7 +99,7 @@ class UndoDialog {
 
   async confirm() {
     const also = el('label', {className: 'check'}, this.overwrite, 'Also revert keys that have since changed again');
-    const answer = ask('Undo changes', [this.failure, ...this.fields, also, this.output], 'Undo');
+    const answer = ask('Undo changes', [this.failure, ...this.picker.fields, also, this.output], 'Undo');
     this.overwrite.form.onchange = () => this.update();
     this.update();
     const confirmed = await answer;
@@ -96,28 +113,78 @@ class UndoDialog {
     const isWanted = () => turn === this.turn;
     this.draw(['Loading…']);
     try {
-      const options = {...(await this.choose(isWanted)), overwrite: this.overwrite.checked};
-      const plan = await longRead(`/v1/undo?${query(options)}`, isWanted);
-      if (isWanted()) this.drawPlan(plan, options);
+      const choice = await this.picker.read(isWanted);
+      if (!isWanted()) return;
+      const plan = await this.loadPlan(choice.request, isWanted);
+      if (!isWanted()) return;
+      this.drawResponse(plan, choice);
+      this.output.prepend(...(plan.warnings ?? []).map(warning)); // visible without scrolling
     } catch (error) {
       if (isWanted()) this.drawError(error);
     }
   }
 
-  drawPlan(plan, options) {
-    const found = plan.change || plan.backup;
-    if (found) this.draw(describePlan(plan), changesKeys(plan) ? optionsToApply(plan, options) : null);
-    else if (options.change) this.draw(['Nothing to undo: that revision changed no key that you may read.']);
-    else this.draw(["Neither the history nor this member's backups show a delete here. Select another change."]);
+  // loadPlan returns the plan for a request. If the member refuses to overwrite keys from a backup, loadPlan returns
+  // the plan without that option, and adds the name of its backup as restoreFrom.
+  async loadPlan(request, isWanted) {
+    try {
+      return await longRead(`/v1/undo?${this.withOverwrite(request)}`, isWanted);
+    } catch (error) {
+      if (error.code !== 'revision_compacted' || !this.overwrite.checked) throw error;
+      const plan = await longRead(`/v1/undo?${request}`, isWanted);
+      if (!plan?.backup) throw error;
+      return {...plan, restoreFrom: await backupName(plan.revision)};
+    }
+  }
+
+  // updateFromButton is update for the buttons in the output, which disappear and would lose the focus.
+  updateFromButton() {
+    this.output.focus();
+    this.update();
+  }
+
+  withOverwrite(request) {
+    return this.overwrite.checked ? `${request}&overwrite=true` : request;
+  }
+
+  drawResponse(plan, {request, lookup}) {
+    const isCreation = lookup?.key && plan.change && plan.keep.count > 0;
+    if (plan.candidates?.length) this.drawCandidates(plan);
+    else if (isCreation) this.drawNote('The latest change created this key. To delete it, select that change above.');
+    else if (plan.restoreFrom) this.draw(describeRestore(plan, this.withOverwrite(selectionOf(request))));
+    else if (plan.backup) this.drawPlan(plan, `${selectionOf(request)}&revision=${plan.revision}`);
+    else if (plan.change) this.drawPlan(plan, lookup ? plan.change.undo : request);
+    else if (plan.leased.count) this.draw(describeKeys(plan));
+    else if (lookup) this.drawNote("Neither the history nor this member's backups show a delete to undo here.");
+    else this.drawNote('Nothing to undo: that revision changed no key that you may read.');
+  }
+
+  drawCandidates(plan) {
+    const select = action => {
+      this.picker.select(action);
+      this.updateFromButton();
+    };
+    this.draw(describeCandidates(plan, select));
+  }
+
+  // drawPlan shows a plan. The member recomputes exactly this plan from the request and the plan's base.
+  drawPlan(plan, request) {
+    const complete = this.withOverwrite(request);
+    if (plan.not_atomic) {
+      const text = 'This plan is too large for one transaction. Run this command, which saves the old values first:';
+      this.draw([warning(text), ...describeCommand(['undo'], complete), ...describePlan(plan)]);
+    } else {
+      this.draw(describePlan(plan), changesKeys(plan) ? `${complete}&base=${plan.base}` : null);
+    }
   }
 
   drawError(error) {
-    const retry = el('button', {type: 'button'}, 'Retry');
-    retry.onclick = () => {
-      this.output.focus(); // the button disappears
-      this.update();
-    };
-    this.draw([el('p', {className: 'warning'}, `Could not make a plan: ${explain(error)}`), retry]);
+    const retry = el('button', {type: 'button', onclick: () => this.updateFromButton()}, 'Retry');
+    this.draw([warning(`Could not make a plan: ${explain(error)}`), retry]);
+  }
+
+  drawNote(text) {
+    this.draw([el('p', {}, text)]);
   }
 
   draw(content, planned = null) {
@@ -127,20 +194,46 @@ class UndoDialog {
   }
 }
 
-// optionsToApply returns the query options with which the member recomputes exactly this plan.
-function optionsToApply(plan, options) {
-  const same = {...options, base: plan.base};
-  if (plan.backup) return {...same, change: undefined, events: undefined, revision: plan.revision};
-  if (options.change) return same;
-  return {...same, change: changeOf(plan.change), events: 'delete'}; // the member has chosen the latest delete
+const unknownBackup = 'BACKUP';
+
+// backupName returns the name of the member's backup of a revision, or unknownBackup if it cannot be listed.
+async function backupName(revision) {
+  const list = await get('/v1/backups').catch(() => ({}));
+  return list.backups?.findLast(backup => backup.revision === revision)?.name ?? unknownBackup;
+}
+
+function describeRestore({time, restoreFrom}, request) {
+  const text =
+    'The history does not reach back far enough, and undo uses backups only to recreate missing keys. ' +
+    `To go back to the backup of ${localTime(time)}, and lose later changes to these keys, ` +
+    "run this where the member's backups can be read:";
+  const parts = [warning(text), ...describeCommand(['restore', restoreFrom], request)];
+  if (restoreFrom === unknownBackup)
+    parts.push(el('p', {}, `An administrator can find the name for ${unknownBackup} with pontoon backup list.`));
+  return parts;
+}
+
+// selectionOf returns the options of a request that select keys.
+function selectionOf(request) {
+  const options = request.split('&');
+  return options.filter(option => /^(key|prefix|match)=/.test(option)).join('&');
+}
+
+// showResult shows the result of an undo until the user dismisses it, and offers to reverse it. The console applies
+// only atomic plans, so the revisions contain no changes by other clients.
+function showResult(result) {
+  const change = changeOf({first_revision: result.first_revision, last_revision: result.revision});
+  const reverse = el('button', {onclick: () => undoChange(query({change, match: '*'}))}, 'Reverse this undo');
+  const dismiss = el('button', {onclick: () => $('undone').replaceChildren()}, 'Dismiss');
+  $('undone').replaceChildren(el('p', {}, describeResult(result)), reverse, dismiss);
 }
 
 // apply applies a plan, however long that takes, and shows a dialog in the meantime.
-async function apply(options) {
-  const note = el('p', {}, 'A large undo can take minutes. Keep this page open until it has finished.');
+async function apply(request) {
+  const note = el('p', {}, 'Keep this page open until the undo has finished.');
   const closed = ask('Applying the plan…', [note]);
   try {
-    return await get(`/v1/undo?${query(options)}`, {method: 'POST', headers: once(), signal: null});
+    return await get(`/v1/undo?${request}`, {method: 'POST', headers: once(), signal: null});
   } finally {
     if (note.isConnected) $('ask').close();
     await closed;

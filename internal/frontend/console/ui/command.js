@@ -1,0 +1,41 @@
+// Commands for the undos that the console does not apply itself.
+
+import {address, el, keyOfPath, keyText, toKey} from './lib.js';
+import {copyButton} from './dialog.js';
+
+// describeCommand returns the elements that show a pontoon command for this member. The command starts with words, and
+// continues with the arguments that correspond to request, a query for /v1/undo.
+export function describeCommand(words, request) {
+  const options = request.split('&').map(parseOption);
+  if (options.some(({value}) => value.includes('\0')))
+    return [el('p', {}, 'A command cannot contain the zero byte in these keys. Select them with --match instead.')];
+
+  const connection = ['--endpoints', address()];
+  if (location.protocol === 'https:') connection.push('--ca', 'ca.pem');
+  const flags = options.flatMap(flagsOf);
+  const command = ['pontoon', ...words.map(toKey), ...flags, ...connection].map(quote).join(' ');
+  const parts = [el('pre', {id: 'undo-command'}, command), copyButton(() => command)];
+  if (sessionStorage.getItem('token')) parts.push(el('p', {className: 'quiet'}, 'Set PONTOON_TOKEN to your token.'));
+  return parts;
+}
+
+// parseOption decodes name=value to one character per byte. URLSearchParams would replace bytes that are not UTF-8.
+function parseOption(option) {
+  const [name, value] = option.split('=');
+  return {name, value: keyOfPath(value.replaceAll('+', ' '))};
+}
+
+function flagsOf({name, value}) {
+  if (name === 'events') return ['--deleted'];
+  if (name === 'overwrite') return ['--overwrite'];
+  if (name === 'key') return ['--match', value]; // pontoon restore has no KEY argument
+  return [`--${name}`, value];
+}
+
+// quote returns bytes as one word for a shell. Bytes that are not text need the $'…' form.
+function quote(word) {
+  if (/^[\w/.,:@%+-]+$/.test(word)) return word;
+  const text = keyText(word);
+  if (toKey(text) === word) return `'${text.replaceAll("'", "'\\''")}'`;
+  return `$'${keyText(word.replace(/['\\]/g, '\\$&'))}'`;
+}
