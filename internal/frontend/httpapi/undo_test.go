@@ -75,7 +75,8 @@ func TestUndo(t *testing.T) {
 		GET /v1/undo?prefix=a/&match=*gone&revision=5
 		200 = {"revision":5,"time":"2026-01-02T14:00:02Z","base":9,"create":{"count":1,"items":[
 		  ... {"key":"a/gone","mod_revision":1}]},"overwrite":{"count":0},"delete":{"count":0},"keep":{"count":1,"items":[
-		  ... {"key":"a/changed","mod_revision":2}]},"leased":{"count":1,"items":[{"key":"a/lock","mod_revision":5}]}}
+		  ... {"key":"a/changed","mod_revision":2}]},"leased":{"count":1,"items":[{"key":"a/lock","mod_revision":5}]},
+		  ... "values":[{"key":"a/gone","restored":"1"}]}
 
 		GET /v1/undo?revision=5
 		400
@@ -200,7 +201,8 @@ func TestUndoLatestDelete(t *testing.T) {
 		  ... "time":"2026-01-02T14:00:20Z","last_time":"2026-01-02T14:00:20Z","by":"root","written":0,"deleted":2,
 		  ... "prefix":"a/","undo":"change=6\u0026events=delete\u0026prefix=a%2F1\u0026prefix=a%2F2"},
 		  ... "create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"overwrite":{"count":0},
-		  ... "delete":{"count":0},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},"leased":{"count":0}}
+		  ... "delete":{"count":0},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},"leased":{"count":0},
+		  ... "values":[{"key":"a/1","restored":"one"}]}
 
 		GET /v1/undo?prefix=c/
 		200 ~ {"revision":12,"base":12,"create":{"count":0},
@@ -386,7 +388,8 @@ func TestUndoChangeWithFewRights(t *testing.T) {
 	addReader(b)
 	b.do(deletePrefix(""))
 	const onlyA1 = `~"deleted":1,"key":"a/1","undo":"change=4"},"create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},` +
-		`"overwrite":{"count":0},"delete":{"count":0},"keep":{"count":0},"leased":{"count":0}}`
+		`"overwrite":{"count":0},"delete":{"count":0},"keep":{"count":0},"leased":{"count":0},` +
+		`"values":[{"key":"a/1","restored":"mine"}]}`
 	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
 		{call: "GET /v1/undo?change=2", headers: asReader, status: 200, text: `~"base":4,"create":{"count":0},"overwrite":{"count":0}`},
 		{call: "GET /v1/undo?change=4", headers: asReader, status: 200, text: onlyA1},

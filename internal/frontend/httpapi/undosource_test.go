@@ -40,7 +40,8 @@ func TestUndoFromBody(t *testing.T) {
 		{call: call + "&dry_run", body: backup, status: 200, text: `{"revision":0,"base":3,` +
 			`"create":{"count":1,"items":[{"key":"a/gone"}]},"overwrite":{"count":0},"delete":{"count":0},` +
 			`"keep":{"count":1,"items":[{"key":"a/changed","mod_revision":1}]},` +
-			`"leased":{"count":1,"items":[{"key":"a/was-leased","mod_revision":3}]}}`},
+			`"leased":{"count":1,"items":[{"key":"a/was-leased","mod_revision":3}]},` +
+			`"values":[{"key":"a/gone","restored":"old"}]}`},
 		{call: call, body: backup[:strings.Index(backup, `{"end"`)], status: 400, code: api.CodeIncomplete},
 		{call: call, body: backupOf("a/gone=1", "a/gone=2"), status: 400, text: "~must be ascending"},
 		{call: call, body: backupOf(`{"key":"a/gone","delete":true}`), status: 200, text: `~"put":0,`},
