@@ -192,6 +192,7 @@ func TestUndoLatestDelete(t *testing.T) {
 
 		POST /v1/undo?prefix=a/
 		400 bad_request ~ 2 deletes could be meant
+		  calls read whole=true
 
 		GET /v1/undo?prefix=a/released
 		200 ~ "leased":{"count":1,"items":[{"key":"a/released"}]}

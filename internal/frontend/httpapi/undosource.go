@@ -124,14 +124,16 @@ func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
 			return nil, err
 		}
 		return u.before(log, change)
-	case len(u.keys) > 0 && !u.c.opt.has(optBase):
+	case len(u.keys) > 0 && !u.c.opt.has(optBase) && change.First == change.Last:
+		// A range gets no backup, because its selection can be far wider than its changes, as in the reversal of an undo.
 		if err := u.c.req.CheckRead(u.keys.Spans()...); err != nil {
 			return nil, err
 		}
 		return u.fromBackupAtRevision(h, change.First-1)
 	}
 	failure := beyondHistory(h)
-	failure.hint = "the keys of this change are no longer known; select them by prefix, to get them from a backup"
+	failure.hint = fmt.Sprintf("the keys of this change are no longer known; to get missing keys from a backup, "+
+		"select them by prefix: pontoon undo --prefix P --revision %d", max(change.First-1, 1))
 	return nil, failure
 }
 

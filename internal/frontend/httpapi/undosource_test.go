@@ -200,6 +200,7 @@ func TestUndoFromBackup(t *testing.T) {
 		{call: "GET /v1/undo?prefix=b/&revision=4", headers: asApp, status: 403, code: api.CodeForbidden},
 		{call: "GET /v1/undo?prefix=b/&change=6", headers: asApp, status: 403, code: api.CodeForbidden},
 		{call: "GET /v1/undo?prefix=a/never", headers: asApp, status: 200, text: "~The history begins at revision 8"},
+		{call: "GET /v1/undo?prefix=a/&change=6-8", headers: asApp, status: 410, text: "~--revision 5"},
 		{call: "GET /v1/undo?prefix=b/", headers: asApp, status: 403, code: api.CodeForbidden},
 		{call: "GET /v1/undo?match=*gone&at=2026-01-02T14:00:25Z", headers: asApp, status: 403, code: api.CodeForbidden},
 		{call: "POST /v1/undo?prefix=a/", headers: asReader, status: 403, code: api.CodeForbidden},
