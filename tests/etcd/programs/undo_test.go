@@ -6,11 +6,14 @@ import (
 	"net/http"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -23,17 +26,32 @@ const volume = `---
  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeName: %[1]s}}
 `
 
+// gatedPod is a pod with the number %d and the environment variables %s. It stays in the scheduler's queue, and no
+// controller would replace it.
+const gatedPod = `---
+{apiVersion: v1, kind: Pod, metadata: {name: gated-%d},
+ spec: {schedulingGates: [{name: test}], containers: [{name: web, image: web, env: [%s]}]}}
+`
+
+// gatedPods is so large that the API server may close the scheduler's watch when all pods return at once. The
+// scheduler resumes after the last revision that it has seen, so it would miss other pods with that revision.
+const gatedPods = 500
+
 var compactionInterval = flag.Duration("undo.compaction", 2*time.Second,
 	"how often the API server compacts in TestUndoNamespace; Kubernetes' default is 5m")
 
-// The command in the document brings back a deleted namespace after two compactions, and keeps later changes.
+// The command in the document brings back a deleted namespace after two compactions, and keeps later changes. A
+// scheduler that keeps running sees all pods return.
 func TestUndoNamespace(t *testing.T) {
 	program(t, "kube-apiserver", kubernetesPackage)
 	c := start(t)
 	k := newKubernetes(c.workspace)
 	k.serve(c.store("root"), "--etcd-compaction-interval="+compactionInterval.String())
 	controllers := k.control()
+	scheduler := k.startScheduler()
 	k.createShop()
+	k.createGatedPods()
+	k.waitForGatedPods(scheduler, gatedPods)
 	k.ctl("create", "configmap", "changed")
 	k.ctl("create", "configmap", "deleted")
 	const list = "get namespaces,deployments,replicasets,pods,services,secrets,configmaps,serviceaccounts,pvc,pv " +
@@ -47,6 +65,7 @@ func TestUndoNamespace(t *testing.T) {
 		code, _ := c.get(k.url + "/api/v1/namespaces/shop")
 		return code == http.StatusNotFound
 	})
+	k.waitForGatedPods(scheduler, 0)
 	k.awaitCompaction(c)
 	k.ctl("delete", "pv", "temporary") // as its driver would with the reclaim policy Delete
 	k.ctl("create", "configmap", "created")
@@ -67,6 +86,8 @@ func TestUndoNamespace(t *testing.T) {
 	}
 	c.pontoon(append(strings.Fields(command), "--yes")...)
 
+	k.waitForGatedPods(scheduler, gatedPods)
+	k.checkPodRevisions()
 	k.waitFor("the namespace", func() bool { return strings.Contains(k.shop(list), "Deployment/web/") })
 	k.exerciseShop()
 	after := k.shop(list)
@@ -83,6 +104,51 @@ func TestUndoNamespace(t *testing.T) {
 		"--kubeconfig="+k.config).CombinedOutput()
 	if !strings.Contains(string(out), "already allocated") {
 		t.Errorf("a Service with the same address: %v: %s", err, out)
+	}
+}
+
+// startScheduler starts the scheduler, and returns the URL of its metrics.
+func (k *kubernetes) startScheduler() string {
+	k.Helper()
+	addr := pontoontest.FreeAddress(k.T)
+	k.spawn(exec.Command(program(k.T, "kube-scheduler", kubernetesPackage),
+		"--kubeconfig="+k.config, "--leader-elect=false", "--authorization-always-allow-paths=/metrics",
+		"--bind-address=127.0.0.1", "--secure-port="+harness.Port(addr),
+		"--tls-cert-file="+k.pair, "--tls-private-key-file="+k.pair))
+	return "https://" + addr + "/metrics"
+}
+
+func (k *kubernetes) createGatedPods() {
+	k.Helper()
+	var env, pods strings.Builder
+	for i := range 50 { // with tiny pods, watches rarely fall behind
+		fmt.Fprintf(&env, "{name: SETTING_%d, value: default},", i)
+	}
+	for i := range gatedPods {
+		fmt.Fprintf(&pods, gatedPod, i, &env)
+	}
+	k.shop("create --validate=false --filename=" + k.file("pods.yaml", pods.String()))
+}
+
+// waitForGatedPods waits until the scheduler knows exactly this many pods with scheduling gates.
+func (k *kubernetes) waitForGatedPods(metricsURL string, want int) {
+	k.Helper()
+	var known string
+	defer func() { k.Logf("the scheduler knows %s gated pods", known) }()
+	poll.Until(k.T, fmt.Sprintf("the scheduler to know %d gated pods", want), func() bool {
+		_, metrics := k.get(metricsURL)
+		known = strings.Join(harness.Submatches(`scheduler_pending_pods\{queue="gated"\} (\d+)`, metrics), "")
+		return known == fmt.Sprint(want)
+	})
+}
+
+// checkPodRevisions checks that a watch could resume after any pod, whether or not one was closed in this run.
+func (k *kubernetes) checkPodRevisions() {
+	k.Helper()
+	revisions := strings.Fields(k.shop("get pods --output=jsonpath={.items[*].metadata.resourceVersion}"))
+	slices.Sort(revisions)
+	if distinct := len(slices.Compact(revisions)); distinct != len(revisions) {
+		k.Errorf("%d pods have only %d different revisions", len(revisions), distinct)
 	}
 }
 
