@@ -40,10 +40,12 @@ func guideSizes(memoryBytes int64) (dataBytes, diskBytes int64) {
 }
 
 // A cluster with default settings, and with as much data as the sizing guide allows, keeps serving its applications
-// during maintenance. See docs/contributing/testing.md.
+// during maintenance, and while an operator undoes mistakes. See docs/contributing/testing.md.
 func TestClusterInUse(t *testing.T) {
 	dataBytes, diskBytes := guideSizes(*inUseMemory << 20)
 	s := startInUseCluster(t, *inUseMemory<<20, diskBytes)
+	s.createFolder(routesFolder, routeCount)
+	s.createFolder(settingsFolder, settingCount)
 	s.fill(dataBytes * *inUseFill / 100)
 
 	// The number of rewrites, not the clock, determines when each step is due. So a slow machine takes longer, but does
@@ -59,6 +61,8 @@ func TestClusterInUse(t *testing.T) {
 		s.restart(id)
 	}
 	s.maintain(phase)
+	s.undoDeletedFolder()
+	s.undoWrongSettings()
 	s.replace(1)
 	s.maintain(phase)
 

@@ -5,7 +5,8 @@
 // The test fails if a request is rejected, if an acknowledged write or a lease is lost, if the lock has two holders, or
 // if a cache differs from the store. The applications tolerate an outage of up to poll.Timeout.
 //
-// They write only under Prefix. The test may change all other keys, and the caches follow those, too.
+// They write only in the folders objects, heartbeats, queue and lock under Prefix, and fail the test if another client
+// changes their objects, heartbeats or jobs. The test may change all other keys, and the caches follow those, too.
 package apps
 
 import (
@@ -48,7 +49,7 @@ type Apps struct {
 	compactTo int64 // the store's revision at the latest call of Compact
 }
 
-// New connects to a cluster that has no keys under Prefix. Call AddObjects, Start and Finish, in this order.
+// New connects to a cluster that has none of the applications' keys. Call AddObjects, Start and Finish, in this order.
 func New(t *testing.T, endpoints []string) *Apps {
 	client, err := clientv3.New(clientConfig(endpoints...))
 	harness.Must(t, err)
