@@ -26,7 +26,7 @@ type Action struct {
 	Key    string `json:"key,omitempty"`
 	Prefix string `json:"prefix,omitempty"`
 
-	// Undo is the URL-encoded query for /v1/undo that reverses this action, and changes no key that it does not count.
+	// Undo is the URL-encoded query for /v1/undo that reverses this action. It changes only the keys counted here.
 	// It is empty for a listed action whose keys all have leases.
 	Undo string `json:"undo,omitempty"`
 }
@@ -56,7 +56,7 @@ type Plan struct {
 	Change *Action   `json:"change,omitempty"` // what is undone, unless the keys go back to a moment
 	Backup *Fallback `json:"backup,omitempty"` // set if the keys come from the scheduled backup taken at Revision
 
-	// If the request selects only keys, and several deletes could be meant, the plan is empty. Candidates then has the
+	// If the request selects only keys, and several deletes match them, the plan is empty. Candidates then has the
 	// largest and the newest of these deletes, newest first, and CandidateCount is their total number.
 	Candidates     []Action `json:"candidates,omitempty"`
 	CandidateCount int      `json:"candidate_count,omitempty"`

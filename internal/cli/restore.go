@@ -62,7 +62,7 @@ restored unless you add --allow-anonymous.`,
 			return &exitError{2, "--delete requires --prefix P or --match PATTERN; --match '*' selects all keys"}
 		}
 		if isSavedPlan(c.args[0]) && (f.delete || !f.selectsKeys()) {
-			return &exitError{2, "this file has only the keys of one undo; to finish that, use --match '*', without --delete"}
+			return &exitError{2, "this file has only the keys of one undo; to finish the undo, use --match '*' without --delete"}
 		}
 		s, err := from.open(c.Command, c.args[0])
 		if err != nil {
@@ -100,7 +100,7 @@ func (c *call) restoreSelected(f *planFlags, s *backup.Source, allowAnonymous bo
 }
 
 // suggestRestore returns the error for an undo without a plan. If a member has refused to use its backup only because
-// of --overwrite or --delete, the error has the command that does so. Otherwise, it is err.
+// of --overwrite or --delete, the error includes the equivalent restore command. Otherwise, it returns err.
 func (u *undoRequest) suggestRestore(err error) error {
 	var flags []string
 	if u.flags.overwrite {

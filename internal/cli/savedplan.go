@@ -39,7 +39,7 @@ const (
 	planBatchTimeout = 2 * time.Minute
 )
 
-// isSavedPlan reports whether a file has a name that savePlan gives.
+// isSavedPlan reports whether a file is named like those that savePlan creates.
 func isSavedPlan(path string) bool { return strings.HasPrefix(filepath.Base(path), savedPlanPrefix) }
 
 // saveAndApply saves the plan that the query options describe, and applies it from the file.

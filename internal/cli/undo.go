@@ -31,7 +31,7 @@ If you know when the keys were still correct:
   pontoon undo KEY --to 14:02              give one key the value that it had at that time
 
 If you do not:
-  pontoon undo --prefix P                  find the delete of the missing keys; if there are several, you choose
+  pontoon undo --prefix P                  find the delete that removed keys under P; if there are several, choose one
   pontoon undo KEY                         revert the key's latest change; deleting the key requires --delete
   pontoon undo                             list the latest deletes, and choose one
   pontoon history [PREFIX]                 list the latest changes, each with one of these commands:
@@ -40,7 +40,8 @@ If you do not:
 
 Keys that have since changed again are kept, unless you add --overwrite. Keys with a lease or TTL are skipped.
 If the history does not reach back far enough, missing keys come from a backup, and the plan says so.
-An undo can be undone too: it prints the command for that.`,
+A range of revisions can be undone only from the history.
+An undo can be undone too: it prints the command that reverses it.`,
 		Example: "  pontoon undo --prefix app/\n  pontoon undo --prefix app/ --to 'yesterday 17:00' --overwrite --dry-run",
 	}
 	f := addPlanFlags(command)
@@ -116,7 +117,7 @@ func (u *undoRequest) chooseAmongLatestDeletes() error {
 
 func (u *undoRequest) chooseAmongCandidates(p *api.Plan) error {
 	u.PrintErr(formatWarnings(p))
-	u.PrintErrf("The missing keys were removed by %d deletes. To bring back all keys that existed at some time, "+
+	u.PrintErrf("The missing keys were removed by %d deletes. To bring back all keys that existed at a given time, "+
 		"add --to TIME.\n", p.CandidateCount)
 	if len(p.Candidates) < p.CandidateCount {
 		u.PrintErrln("These are the largest and the newest; pontoon history --deleted lists more.")
@@ -275,7 +276,7 @@ func (u *undoRequest) noDeleteHint() string {
 func (u *undoRequest) whyNoChanges(p *api.Plan) string {
 	switch {
 	case p.Keep.Count > 0 && u.hasKey() && u.isLookup():
-		return "the key's latest change created it; to delete it, add --delete, or for an older value, --to TIME"
+		return "the key's latest change created it; to delete it, add --delete; for an older value, add --to TIME"
 	case p.Keep.Count > 0:
 		return "to revert the keys that have changed since, add --overwrite"
 	case u.backup != nil:

@@ -11,7 +11,7 @@ import (
 	"pontoon/api"
 )
 
-// Except in a dry run, these limits keep a plan and its question on one screen.
+// Except in a dry run, these limits keep a plan and its confirmation prompt on one screen.
 const (
 	shownLines       = 20 // no further key is shown after this many lines
 	shownLinesPerKey = 12

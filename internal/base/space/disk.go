@@ -22,7 +22,7 @@ const (
 	Segment = 64 * 1000 * 1000
 	// emptyLog is the size of a log without entries. The current segment and the next one are preallocated.
 	emptyLog = 2 * Segment
-	// negligible is the size of files that are not worth giving up.
+	// negligible is the size of backups that are too small to be worth deleting or skipping.
 	negligible = 4 << 20
 )
 

@@ -61,7 +61,8 @@ func (c *KeyChange) Created() bool {
 	return c.prev == noRecord
 }
 
-// Leased reports whether the key had a lease both before and after the change, as far as it existed.
+// Leased reports whether the key had a lease both before and after the change, ignoring a side on which it did not
+// exist.
 func (c *KeyChange) Leased() bool {
 	if c.block != nil {
 		return !c.block.isPermanent(c.key, c.prevAt) && !c.block.isPermanent(c.key, c.at)

@@ -11,8 +11,8 @@ import (
 // Log is the part of a history that a client asks for.
 type Log struct {
 	History kv.History
-	// Readable reports whether the client may read a key. Other keys affect no result, not even which revisions form a
-	// row.
+	// Readable reports whether the client may read a key. Other keys never affect the result, not even which revisions
+	// form a row.
 	Readable func(key string) bool
 	Keys     Selection // empty for all keys
 

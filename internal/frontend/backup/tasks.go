@@ -63,7 +63,7 @@ func (s *Schedule) reportWrite(ctx context.Context, err error) {
 		return
 	case errors.Is(err, ErrEmpty):
 		err = nil
-	case errors.Is(err, errs.DiskLow): // giving way to the data is not a fault, so the status shows it only as advice
+	case errors.Is(err, errs.DiskLow): // leaving space for the data is not a fault, so the status shows it only as advice
 		s.Log.Warn(writeTask.Message, zap.String("dir", s.Dir), zap.Error(err))
 		s.failures.Add(1)
 		s.shortened.Store(true)

@@ -91,7 +91,7 @@ func requestLimits() []limitRow {
 		{
 			"history for `revision=`, `history=`, `from=` and undo",
 			fmt.Sprintf("%v days, as far as [its size](undo.md) permits (`--history-bytes`)", quota.MaxHistoryAge.Hours()/24),
-			"410; an undo uses a backup",
+			"410; an undo may use a backup",
 		},
 		{"actions returned by `/v1/changes`", countText(maxHistory), "400"},
 		{"keys, prefixes and patterns for `/v1/changes` or `/v1/undo`", countText(maxTerms), "400"},

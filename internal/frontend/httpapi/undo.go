@@ -156,7 +156,7 @@ const (
 	heapWaitPause = 250 * time.Millisecond
 )
 
-// execute executes a command, and waits while the heap is short: the earlier transactions of an undo can cause that,
+// execute executes a command, and waits while heap memory is low: the earlier transactions of an undo can cause that,
 // until their log entries and snapshots are released. As in an import, each attempt has its own deadline, unless the
 // request sets a timeout.
 func (u *undoCall) execute(command kv.Command) (kv.Result, error) {

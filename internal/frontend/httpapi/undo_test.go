@@ -191,7 +191,7 @@ func TestUndoLatestDelete(t *testing.T) {
 		200 ~ "candidate_count":2,"create":{"count":0},
 
 		POST /v1/undo?prefix=a/
-		400 bad_request ~ 2 deletes could be meant
+		400 bad_request ~ 2 deletes match the selection
 		  calls read whole=true
 
 		GET /v1/undo?prefix=a/released

@@ -26,7 +26,7 @@ import (
 //	the request has    the versions are those                if the history is too short, those in the newest backup
 //	restore=true       in its body, which is a backup
 //	revision or at     at that moment                        from before that moment
-//	change             before that change                    from before that change
+//	change             before that change                    from before that change (never for a range)
 //	none of these      before the change that lookUp finds   with a key that was gone when the history started
 
 // prepare sets the base, and returns the source. Neither keeps the history in memory.
@@ -125,7 +125,8 @@ func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
 		}
 		return u.before(log, change)
 	case len(u.keys) > 0 && !u.c.opt.has(optBase) && change.First == change.Last:
-		// A range gets no backup, because its selection can be far wider than its changes, as in the reversal of an undo.
+		// A range never falls back to a backup, because its selection can be far wider than its changes, as in the
+		// reversal of an undo.
 		if err := u.c.req.CheckRead(u.keys.Spans()...); err != nil {
 			return nil, err
 		}
@@ -179,8 +180,8 @@ func (u *undoCall) beforeLatestChange(log *undo.Log, revision int64) (undo.Sourc
 	return func(visit func(*undo.Version) error) error { return visit(&undo.Version{Key: now.Key}) }, nil
 }
 
-// fromCandidates returns the keys before the only delete that can be meant. If there are several, the plan only lists
-// them. If there is none, it uses a backup if that has such a delete.
+// fromCandidates returns the keys before the only candidate delete. If there are several, the plan only lists
+// them. If there is none, it uses a backup that contains a deleted key, if there is one.
 func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, error) {
 	found, err := log.Candidates(u.Base)
 	if err != nil {
@@ -203,7 +204,7 @@ func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, 
 	case found.Count == 1:
 		return u.before(found.Log, found.Range)
 	case u.Apply != nil:
-		return nil, badRequest(fmt.Sprintf("%d deletes could be meant; GET /v1/undo lists them", found.Count))
+		return nil, badRequest(fmt.Sprintf("%d deletes match the selection; GET /v1/undo lists them", found.Count))
 	}
 	u.Plan.Candidates = found.Shown
 	u.Plan.CandidateCount = found.Count
@@ -267,11 +268,12 @@ func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api
 }
 
 // useBackup records in the plan that the keys come from a backup, and returns them. The backup may be older
-// than the requested moment, so keys that differ from it may be right. It therefore only recreates missing keys.
+// than the requested moment, so keys that differ from it may be correct. It is therefore used only to recreate missing
+// keys.
 func (u *undoCall) useBackup(h kv.History, b api.Backup, lost api.Fallback) (undo.Source, error) {
 	if u.Overwrite || u.Delete {
 		failure := beyondHistory(h)
-		failure.detail += "; a backup that the member chooses only recreates missing keys"
+		failure.detail += "; undo uses backups only to recreate missing keys"
 		failure.hint = "omit overwrite and delete, or use them with pontoon restore " + u.backupName(b) + " --prefix P"
 		return nil, failure
 	}

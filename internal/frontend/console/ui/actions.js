@@ -37,7 +37,7 @@ export function effectOf({key, prefix, written, deleted}) {
   return prefix.endsWith('/') ? `${text} under ` : `${text} starting with `;
 }
 
-// periodOf returns when an action began and, if that is another second, when it ended.
+// periodOf returns when an action began and, if that is in a later second, when it ended.
 export function periodOf({key, first_revision, last_revision, time, last_time}) {
   const period = time === last_time ? formatTime(time) : `from ${formatTime(time)} until ${formatTime(last_time)}`;
   const isRepeated = key && first_revision < last_revision;

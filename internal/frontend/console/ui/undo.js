@@ -12,7 +12,7 @@ import {changesKeys, describeCandidates, describeKeys, describePlan, describeRes
 import {mayWrite} from './rights.js';
 import {formatTime, localTime} from './times.js';
 
-// undoChange offers the undo in a request. It reports whether the undo was applied.
+// undoChange offers the undo that a request describes. It reports whether the undo was applied.
 export const undoChange = request => new UndoDialog({fields: [], read: () => ({request})}).run();
 
 // undoKeys offers to undo a change of {key} or {prefix}, or of a folder above it, which may no longer exist.
