@@ -15,6 +15,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/data/undo"
 )
 
 // This file contains what undo and restore share: their flags, and how they show a plan and ask for confirmation.
@@ -148,17 +149,41 @@ func (g *planGroup) summary(keysListed bool) string {
 	if keysListed {
 		return g.reason
 	}
-	var names []string
-	for _, e := range g.Items[:min(len(g.Items), shownKeys)] {
-		names = append(names, oneLine(e.Key))
-	}
-	if len(names) < g.Count {
-		names = append(names, "…")
+	names := g.subfolders()
+	if len(names) > shownKeys || len(g.Items) < g.Count {
+		names = append(names[:min(len(names), shownKeys)], "…")
 	}
 	if g.reason == "" {
 		return strings.Join(names, ", ")
 	}
 	return g.reason + ": " + strings.Join(names, ", ")
+}
+
+// subfolders names the listed keys, but summarizes each subfolder with several keys. The first keys alone would not
+// show that a plan also includes the folder of another application.
+func (g *planGroup) subfolders() (names []string) {
+	if len(g.Items) == 0 {
+		return nil
+	}
+	parent := undo.CommonFolder(g.Items[0].Key, g.Items[len(g.Items)-1].Key)
+	for items := g.Items; len(items) > 0; {
+		name, _, isFolder := strings.Cut(strings.TrimPrefix(items[0].Key, parent), "/")
+		folder := parent + name + "/"
+		n := 1
+		for isFolder && n < len(items) && strings.HasPrefix(items[n].Key, folder) {
+			n++
+		}
+		switch {
+		case n == 1:
+			names = append(names, oneLine(items[0].Key))
+		case n == len(items) && len(g.Items) < g.Count:
+			names = append(names, "at least "+countKeys(n)+" under "+oneLine(folder))
+		default:
+			names = append(names, countKeys(n)+" under "+oneLine(folder))
+		}
+		items = items[n:]
+	}
+	return names
 }
 
 func (g *planGroup) keyLines() string {

@@ -123,7 +123,7 @@ func (u *undoRequest) suggestRestore(err error) error {
 	return &exitError{4, fmt.Sprintf("nothing was changed: the history does not reach back far enough, "+
 		"and undo uses backups only to recreate missing keys\n"+
 		"to go back to the backup of %s (revision %d), and lose later changes to these keys, "+
-		"run this where the member's backups can be read:\n%s", localTime(p.Time), p.Revision, u.commandLine(args...))}
+		"run this where the member's backups can be read: %s", localTime(p.Time), p.Revision, u.commandLine(args...))}
 }
 
 // backupName returns the name of the member's backup of a revision, or a placeholder if it cannot be listed.

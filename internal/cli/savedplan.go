@@ -27,9 +27,9 @@ import (
 // This file applies an undo that needs several transactions. The keys that come back can push their old values, and the
 // plan's base, out of the history. So the command first saves the plan to a file, and then uses only that file.
 //
-// Each line names the version that it replaces, so it can be applied at any time, and repeatedly, without destroying a
-// newer value. The lines are sent in batches, because a single request would keep all replaced values in the member's
-// memory until it ends.
+// Each line names the version that it replaces, so it can be applied at any time, and repeatedly: a newer value is
+// replaced only with --overwrite. The lines are sent in batches, because a single request would keep all replaced values
+// in the member's memory until it ends.
 
 const (
 	savedPlanPrefix = "pontoon-undo-"
@@ -126,7 +126,7 @@ func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Importe
 	changed := int(b.done.Put + b.done.Deleted)
 	command := u.finishCommand(lines.source)
 	if failed, is := errors.AsType[*exitError](explain(err, context.Cause(u.Context()))); is {
-		failed.text += fmt.Sprintf("\nthe undo stopped after %s; to finish it, run: %s", countKeys(changed), command)
+		failed.text += fmt.Sprintf("\nthe undo stopped after at least %s; to finish it, run: %s", countKeys(changed), command)
 		return b.done, failed
 	}
 	if missed := p.Changes() - changed; missed > 0 {
@@ -153,6 +153,7 @@ func (b *planBatch) sendAll(lines *selectedLines, wanted func(httpapi.BackupLine
 		}
 		b.body = fmt.Appendf(b.body, "%s\n", l.Raw)
 		b.items++
+		b.request.noteApplied(l.Key)
 		if len(b.body) < planBatchBytes {
 			return nil
 		}

@@ -16,6 +16,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/data/undo"
 )
 
 func undoCommand() *cobra.Command {
@@ -76,6 +77,7 @@ type undoRequest struct {
 	flags  *planFlags
 	query  url.Values
 	backup *selectedLines // nil unless the keys come from a backup that this command sends
+	folder *string        // contains all keys that were sent from a saved plan; nil if there are none
 }
 
 func (u *undoRequest) hasKey() bool       { return len(u.query["key"]) > 0 }
@@ -406,10 +408,23 @@ func (u *undoRequest) howToReverse(p *api.Plan, done api.Imported) string {
 // reversalSelection returns the flags that select all keys of a plan. Other clients may have written between the
 // transactions of a large plan, so its selection is no wider than the user's.
 func (u *undoRequest) reversalSelection(p *api.Plan) []string {
-	if selection := u.selectionFlags(); p.NotAtomic && len(selection) > 0 {
+	selection := u.selectionFlags()
+	selectsAll := len(selection) == 0 || slices.Contains(u.query["match"], "*")
+	switch {
+	case p.NotAtomic && !selectsAll:
 		return selection
+	case u.folder != nil && *u.folder != "":
+		return []string{"--prefix", *u.folder}
 	}
 	return []string{"--match", "*"}
+}
+
+// noteApplied widens u.folder to contain a key.
+func (u *undoRequest) noteApplied(key string) {
+	if u.folder == nil {
+		u.folder = new(key)
+	}
+	*u.folder = undo.CommonFolder(*u.folder, key)
 }
 
 // selectionFlags returns the selection as flags that both undo and restore accept.

@@ -39,3 +39,13 @@ func TestCreatedKeysDoNotHideOverwrittenOnes(t *testing.T) {
 		}
 	}
 }
+
+func TestPlanShowsSubfolders(t *testing.T) {
+	g := planGroup{PlanKeys: api.PlanKeys{Count: 6}}
+	for key := range strings.FieldsSeq("a/jobs/1 a/jobs/2 a/jobs/3 a/name a/users/1 a/users/2") {
+		g.Items = append(g.Items, api.Entry{Key: key})
+	}
+	if got, want := g.summary(false), "3 keys under a/jobs/, a/name, 2 keys under a/users/"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

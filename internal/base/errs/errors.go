@@ -222,6 +222,8 @@ func declare(code api.Code, outcome api.Outcome, title, text, hint string) error
 }
 
 // HeapLow is the case of MemoryLow in which the data is within its limit, so that the shortage may end by itself.
+//
+//lint:ignore ST1012 In this package, the names of errors have no prefix.
 var HeapLow = fmt.Errorf("%w: too few members have free memory", MemoryLow)
 
 // Find returns the response for err: that of the declared error which it wraps, otherwise of Internal.

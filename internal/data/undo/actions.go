@@ -159,6 +159,10 @@ type row struct {
 	// skipped change, it is enough to know the longest prefix that any such change shares with key.
 	key     string
 	nearest int // the length of that prefix, sameKey, or -1 if nothing was skipped
+
+	// deleted is the key of the most recently skipped delete, which is not in nearest yet. If the row turns out to have
+	// created that key, as in a job queue, the undo leaves the key missing, so the row does not need to be split.
+	deleted string
 }
 
 const sameKey = math.MaxInt
@@ -169,11 +173,23 @@ func (w *row) skip(r *kv.Revision) {
 		c := &r.Changes[i]
 		switch {
 		case !c.Deleted && !w.pattern.puts: // the undo is limited to deletes
-		case c.Key == w.key:
-			w.nearest = sameKey
+		case c.Deleted:
+			w.note(w.deleted)
+			w.deleted = c.Key
 		default:
-			w.nearest = max(w.nearest, len(commonPrefix(c.Key, w.key)))
+			w.note(c.Key)
 		}
+	}
+}
+
+// note records that the undo must not select a key. It ignores the empty string.
+func (w *row) note(key string) {
+	switch key {
+	case "":
+	case w.key:
+		w.nearest = sameKey
+	default:
+		w.nearest = max(w.nearest, len(commonPrefix(key, w.key)))
 	}
 }
 
@@ -184,6 +200,12 @@ func (w *row) accepts(r *kv.Revision) bool {
 	if slices.ContainsFunc(r.Changes, startsOrEndsKey) {
 		return false
 	}
+
+	createsDeleted := func(c kv.KeyChange) bool { return c.Key == w.deleted && c.Created() }
+	if !slices.ContainsFunc(r.Changes, createsDeleted) {
+		w.note(w.deleted)
+	}
+	w.deleted = ""
 
 	s := w.undoScope(w.scope.including(r))
 	if s.isKey {
@@ -204,9 +226,12 @@ func (w *row) undoScope(s scope) scope {
 // selection returns the log whose changes in the row's range are exactly those of the row.
 func (w *row) selection() *Log {
 	l := *w.log
-	if w.FirstRevision < w.LastRevision {
+	isRange := w.FirstRevision < w.LastRevision
+	if isRange || len(l.Keys) > 0 { // once a revision has left the history, the keys select what comes from a backup
 		l.Keys = l.Keys.within(w.undoScope(w.scope))
-		l.NoPuts = l.NoPuts || !w.pattern.puts
+	}
+	if isRange && !w.pattern.puts {
+		l.NoPuts = true
 	}
 	return &l
 }

@@ -111,6 +111,7 @@ func TestActions(t *testing.T) {
 		{"deletes in two folders", "0 al /a/x/1= /a/y/1=; 9 al -/a/x/; 9 al -/a/y/", "2-3 al +0 -2 /a/*; 1 al +2 -0 /a/*"},
 		{"a subfolder in between", "0 al a/1=; 0 al a/x/1=; 0 al a/2=", "3 al +1 -0 a/2; 2 al +1 -0 a/x/1; 1 al +1 -0 a/1"},
 		{"a longer key in between", "0 al a=; 9 al a=; 9 bo ab=; 9 al a=", "2-4 al +1 -0 a; 3 bo +1 -0 ab; 1 al +1 -0 a"},
+		{"a job queue", "0 al j/1=; 0 bo -j/1; 0 al j/2=; 0 bo -j/2; 0 al j/3=", "1-5 al +3 -0 j/*; 2-4 bo +0 -2 j/*"},
 		{"a lock in between", "0 al a/1=; 0 bo a/lock=leased; 0 bo -a/lock; 0 al a/2=", "1-4 al +2 -0 a/*"},
 		{"a key gains and loses a lease", "0 al a=leased; 3 al a=; 6 al a=leased; 9 al -a", "3 al +1 -0 a; 2 al +1 -0 a"},
 		{"same key", "0 al a/1=1; 1 al a/1=2; 1 al a/1=3", "2-3 al +1 -0 a/1; 1 al +1 -0 a/1"},

@@ -86,6 +86,9 @@ func (s scope) including(r *kv.Revision) scope {
 	return scope{prefix: prefix}
 }
 
+// CommonFolder returns the longest prefix of both keys that ends with a slash, or the empty string.
+func CommonFolder(a, b string) string { return folderOf(commonPrefix(a, b)) }
+
 // folderOf returns a key up to and including its last slash.
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 

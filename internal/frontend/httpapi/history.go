@@ -156,7 +156,7 @@ func (c *Call) changeLog(h kv.History, keys undo.Selection) (*undo.Log, error) {
 		History:    h,
 		Readable:   func(key string) bool { return contains(readable, key) },
 		Keys:       keys,
-		NoPuts:     c.opt.noPuts || c.opt.isOn(optRestorable),
+		NoPuts:     c.opt.noPuts,
 		NoDeletes:  c.opt.noDeletes,
 		ListLeased: c.opt.isOn(optLeased),
 		Stop:       c.checkProgress,

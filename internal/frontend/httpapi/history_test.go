@@ -50,7 +50,7 @@ func TestListChanges(t *testing.T) {
 		"limit=1&key=b/leased":    expiry,
 		"limit=1&revision=5":      written,
 		"events=delete&leased":    expiry + "; " + deleted,
-		"restorable":              deleted,
+		"events=delete":           deleted,
 		"prefix=a/x/":             deleted + "; " + written,
 		"key=a/x/2&match=*secret": "6 app +0 -1 a/x/2; 5 app +1 -0 a/x/2; 2 root +1 -0 b/secret",
 		"prefix=none":             "",

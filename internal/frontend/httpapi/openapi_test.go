@@ -142,7 +142,6 @@ var optionProbes = []optionProbe{
 	{optDelete, "query", "delete", "true", "yes"},
 	{optChange, "query", "change", "17-42", "17-"},
 	{optDryRun, "query", "dry_run", "true", "yes"},
-	{optRestorable, "query", "restorable", "true", "yes"},
 	{optLeased, "query", "leased", "true", "yes"},
 	{optBase, "query", "base", "1", "0"},
 	{optTokens, "query", "tokens", "true", "yes"},

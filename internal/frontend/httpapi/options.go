@@ -59,7 +59,6 @@ const (
 	optDelete
 	optChange
 	optDryRun
-	optRestorable
 	optLeased
 	optBase
 
@@ -357,12 +356,11 @@ var queryOptions = map[string]queryOption{
 		c.opt.patterns = append(c.opt.patterns, v)
 		return v != "" && len(v) <= c.api.limits.MaxKeyBytes
 	}},
-	"overwrite":  flagOption(optOverwrite),
-	"delete":     flagOption(optDelete),
-	"dry_run":    flagOption(optDryRun),
-	"leased":     flagOption(optLeased),
-	"restorable": flagOption(optRestorable),
-	"base":       idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
+	"overwrite": flagOption(optOverwrite),
+	"delete":    flagOption(optDelete),
+	"dry_run":   flagOption(optDryRun),
+	"leased":    flagOption(optLeased),
+	"base":      idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
 
 	"change": {optChange, "a revision, or a range of revisions such as 17-42", func(c *Call, v string) bool {
 		first, last, isRange := strings.Cut(v, "-")

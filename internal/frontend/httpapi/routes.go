@@ -38,7 +38,7 @@ func newRoutes(classic Routes) []route {
 	watch := optRead | optWatchKey | optWatchPrefix | optStart | optEnd |
 		optFrom | optLastEventID | optInitial | optPrev | optEvents | optProgress
 	selection := optWatchKey | optWatchPrefix | optMatch | optEvents
-	changes := selection | optRevision | optLimit | optRestorable | optLeased
+	changes := selection | optRevision | optLimit | optLeased
 	restore := optRestore | optAllowAnonymous
 	undo := selection | optRevision | optChange | optOverwrite | optDelete | optBase
 	write := optCAS | optTTL | optLease | optPreferEcho

@@ -174,7 +174,7 @@ func (s *httpStep) run(t *testing.T, addr string, b *referenceBackend) {
 		fail("body %.500q, want %q", a.Body, s.text)
 	}
 	wantCalls := s.calls
-	if slices.Contains(invalidRequestCodes, s.code) {
+	if wantCalls == "" && slices.Contains(invalidRequestCodes, s.code) {
 		wantCalls = "none"
 	}
 	if wantCalls != "" && calls != wantCalls {

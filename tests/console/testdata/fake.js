@@ -318,7 +318,7 @@
   function changes(query) {
     // one action for each of the latest revisions
     const limit = +query.get('limit') || 30;
-    const selected = query.get('restorable') === 'true' ? actions.filter(action => action.deleted) : actions;
+    const selected = query.get('events') === 'delete' ? actions.filter(action => action.deleted) : actions;
     return json({revision, since: minutesAgo(30 * 60), items: selected.slice(-limit).reverse()});
   }
 

@@ -53,10 +53,10 @@ export async function updateRecent() {
 async function load() {
   const version = currentVersion();
   const member = home.id;
-  const restorable = onlyDeletes();
-  const isWanted = () => isVisible() && member === home.id && restorable === onlyDeletes();
-  const list = await listActions({restorable, limit}, isWanted);
-  if (!list || restorable !== onlyDeletes()) return false;
+  const deletes = onlyDeletes();
+  const isWanted = () => isVisible() && member === home.id && deletes === onlyDeletes();
+  const list = await listActions({events: deletes ? 'delete' : undefined, limit}, isWanted);
+  if (!list || deletes !== onlyDeletes()) return false;
   draw(list);
   state.version = version;
   return true;
