@@ -251,7 +251,7 @@ func TestUndoSuggestsRestore(t *testing.T) {
 	}))
 	defer server.Close()
 	user{t, server.URL}.run("undo --prefix a/ --revision 5 --overwrite --delete --yes",
-		"nothing was changed.*\npontoon restore /b/4 --prefix a/ --overwrite --delete --endpoints")
+		"nothing was changed.*: pontoon restore /b/4 --prefix a/ --overwrite --delete --endpoints")
 }
 
 func TestEraseHistory(t *testing.T) {
