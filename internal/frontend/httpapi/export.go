@@ -93,7 +93,11 @@ func (c *Call) export() error {
 		}
 		return p.err
 	})
+	return c.endExport(p, end, err)
+}
 
+// endExport completes an export with its last line. After an error, it aborts the response if that has begun.
+func (c *Call) endExport(p *pieces, end api.Trailer, err error) error {
 	switch {
 	case err == nil:
 		p.buf = appendLine(p.buf, end)
@@ -109,7 +113,7 @@ func (c *Call) export() error {
 		c.counted = problem.Status
 		p.buf = appendLine(p.buf, problem)
 		p.done()
-		_ = flush.Flush() // an error means that the client has left
+		_ = http.NewResponseController(c.w).Flush() // an error means that the client has left
 	default:
 		c.counted = http.StatusInternalServerError
 		c.api.log.Error("export aborted", zap.Int64("revision", end.Revision), zap.Error(err))

@@ -2,9 +2,6 @@ package httpapi
 
 import (
 	"fmt"
-	"net/http"
-
-	"go.uber.org/zap"
 
 	"pontoon/api"
 	"pontoon/internal/data/undo"
@@ -31,23 +28,7 @@ func (u *undoCall) export() error {
 		return p.err
 	}
 	err = u.Run(source)
-
-	switch {
-	case err == nil:
-		p.buf = appendLine(p.buf, end)
-		p.done()
-		return nil
-	case !p.begun:
-		p.release()
-		return err
-	case p.err != nil:
-		c.counted = statusClientClosed
-	default:
-		c.counted = http.StatusInternalServerError
-		c.api.log.Error("export of a plan aborted", zap.Error(err))
-	}
-	// panic: this makes net/http abort the response, so that clients do not mistake its end for the end of the plan.
-	panic(http.ErrAbortHandler)
+	return c.endExport(p, end, err)
 }
 
 // version appends the line that brings a version back.
