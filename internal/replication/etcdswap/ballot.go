@@ -5,16 +5,20 @@ import (
 	"slices"
 )
 
-// This file contains the election in which the swapped members choose the log to continue with. It has two rules:
+// This file contains the election in which the swapped members choose the log to continue with. A swapped voter
+// supports every log that is at least as recent as its own. The election has two rules:
 //
 //  1. A voter that sees a majority of the voters votes for the most recent of their logs. It votes only once.
-//  2. The member with the most votes wins, and the highest ID breaks a tie. A member acts as the winner once the
-//     remaining votes cannot change the result.
+//  2. Of the members whose logs a majority supports, the one with the most votes wins, and the highest ID breaks a tie.
+//     A member acts as the winner once the missing ballots and votes cannot change the result.
 //
-// Every vote is for a log that contains all entries that etcd has committed, or ever will commit: each such entry is on
-// a majority of the voters, so it is on one of those that the voter has seen, and their logs no longer change. This is
-// the argument of Raft's election restriction (section 5.4.1 of the paper). Because votes never change, at most one
-// member wins. Once all voters have voted, exactly one does.
+// Support protects the data. The winner's cluster can elect its first leader only with a majority of supporters whose
+// logs have not changed since (see InstanceID). Every entry that etcd has committed is in one of those logs, and so in
+// the winner's. This is the argument of Raft's election restriction (section 5.4.1 of the paper). It does not depend on
+// the votes, so it also holds if an operator has unlocked some members, and left old votes on the others.
+//
+// Votes only ensure that the members do not create competing clusters. As long as no member is unlocked, at most one
+// member wins. Once all voters have voted, one does.
 //
 // Members count each other's ballots only if they agree on the set of voters. If etcd has changed that set, the change
 // is in the logs of a majority of the former voters, so the members that lack it cannot form a majority.
@@ -37,16 +41,20 @@ func (b Ballot) Choose(received []Ballot) uint64 {
 	if b.Vote != 0 || !b.canDecide(counted) {
 		return b.Vote
 	}
-	return slices.MaxFunc(counted, compareLogs).Member
+	// The member ID breaks ties, so that members that see the same ballots vote for the same member.
+	best := slices.MaxFunc(counted, func(x, y Ballot) int {
+		return cmp.Or(compareLogs(x, y), cmp.Compare(x.Member, y.Member))
+	})
+	return best.Member
 }
 
 // Wins reports whether b's member has won the election, given the ballots that it has received.
 func (b Ballot) Wins(received []Ballot) bool {
-	counted := b.Counted(received)
-	if !b.canDecide(counted) {
+	if !b.canDecide(b.Supporters(received)) {
 		return false
 	}
 
+	counted := b.Counted(received)
 	votes := map[uint64]int{}
 	remaining := len(b.Voters)
 	for _, ballot := range counted {
@@ -56,9 +64,36 @@ func (b Ballot) Wins(received []Ballot) bool {
 		}
 	}
 	couldBeat := func(rival uint64) bool {
-		return rival != b.Member && cmp.Or(cmp.Compare(votes[rival]+remaining, votes[b.Member]), cmp.Compare(rival, b.Member)) > 0
+		if rival == b.Member || lacksSupport(rival, counted) {
+			return false
+		}
+		return cmp.Or(cmp.Compare(votes[rival]+remaining, votes[b.Member]), cmp.Compare(rival, b.Member)) > 0
 	}
 	return !slices.ContainsFunc(b.Voters, couldBeat)
+}
+
+// Supporters returns the counted ballots whose logs are not more recent than b's, including b itself. If b's member
+// wins, only these members may help to elect the first leader of its cluster.
+func (b Ballot) Supporters(received []Ballot) []Ballot {
+	return slices.DeleteFunc(b.Counted(received), func(other Ballot) bool { return compareLogs(other, b) > 0 })
+}
+
+// lacksSupport reports whether the counted ballots prove that a member's log cannot have the support of a majority.
+func lacksSupport(member uint64, counted []Ballot) bool {
+	for _, b := range counted {
+		if b.Member == member {
+			missing := len(b.Voters) - len(counted)
+			return len(b.Supporters(counted))+missing < b.Majority()
+		}
+	}
+	return false
+}
+
+// InstanceID returns the instance ID under which b's member takes part in the swap, given the odd, random ID of its
+// directory. The result is odd too, and changes if etcd writes to the log again. The winner of an earlier attempt then
+// no longer accepts the member as a supporter.
+func (b Ballot) InstanceID(ofDirectory uint64) uint64 {
+	return ofDirectory ^ (b.Term << 44) ^ (b.Index << 1)
 }
 
 // Counted returns one ballot for each voter that takes part in the same election as b, including b itself.
@@ -78,13 +113,12 @@ func (b Ballot) Counted(received []Ballot) (counted []Ballot) {
 // Majority returns how many voters must be swapped before they can vote.
 func (b Ballot) Majority() int { return len(b.Voters)/2 + 1 }
 
-// canDecide reports whether b's member is a voter and can see a majority.
-func (b Ballot) canDecide(counted []Ballot) bool {
-	return slices.Contains(b.Voters, b.Member) && len(counted) >= b.Majority()
+// canDecide reports whether b's member is a voter, and the ballots are from a majority.
+func (b Ballot) canDecide(ballots []Ballot) bool {
+	return slices.Contains(b.Voters, b.Member) && len(ballots) >= b.Majority()
 }
 
-// compareLogs orders logs from the oldest to the most recent. The member ID breaks ties, so that members that see the
-// same ballots vote for the same member.
+// compareLogs orders logs from the oldest to the most recent.
 func compareLogs(a, b Ballot) int {
-	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(a.Member, b.Member))
+	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index))
 }

@@ -10,6 +10,7 @@ import (
 
 // The search in this file visits every state of a small etcd cluster whose members are swapped at any moment, while the
 // others keep electing leaders, committing entries and changing the voters. The swapped members run the real election.
+// The operator may also unlock any member that has not won, let it run etcd again, and swap it again later.
 
 const maxMembers = 5
 
@@ -55,6 +56,22 @@ type world struct {
 	swapped set
 	votes   [maxMembers]uint64
 	winners set
+	unlocks int
+
+	supporters [maxMembers]set // of each winner: the members that could elect the first leader of its cluster
+}
+
+// withLog returns w after etcd has changed the log of member i. If this changes the member's instance ID, the winners
+// no longer accept it as a supporter.
+func (w world) withLog(i int, log etcdLog) world {
+	before := w.ballot(i).InstanceID(1)
+	w.logs[i] = log
+	if w.ballot(i).InstanceID(1) != before {
+		for winner := range w.supporters {
+			w.supporters[winner] &^= 1 << i
+		}
+	}
+	return w
 }
 
 // scenario bounds a search.
@@ -64,6 +81,7 @@ type scenario struct {
 	changes    []set // the voters after each membership change that etcd may make
 	maxTerm    byte
 	maxEntries int
+	maxUnlocks int
 }
 
 // hasPendingChange reports whether a log has a membership change that is not committed.
@@ -93,9 +111,7 @@ func (s scenario) etcdSteps(w world, next func(world)) {
 		if w.logs[i].contains(log) {
 			holders |= 1 << i // its acknowledgment may arrive after it was swapped
 		} else if !w.swapped.has(i) && log.term() == w.term {
-			replicated := w // the message may arrive after the leader was swapped
-			replicated.logs[i] = log
-			next(replicated)
+			next(w.withLog(i, log)) // the message may arrive after the leader was swapped
 		}
 	}
 	if w.swapped.has(w.leader) {
@@ -111,9 +127,25 @@ func (s scenario) etcdSteps(w world, next func(world)) {
 		changed := bits.OnesCount8(uint8(voters ^ log.voters()))
 		mayChange := changed == 1 && w.committed == log && log.term() == w.term
 		if log.index() < s.maxEntries && (changed == 0 || mayChange) {
-			proposed := w
-			proposed.logs[w.leader] = log.add(w.term, voters)
-			next(proposed)
+			next(w.withLog(w.leader, log.add(w.term, voters)))
+		}
+	}
+}
+
+// operatorSteps calls next with the result of swapping or unlocking each member.
+func (s scenario) operatorSteps(w world, next func(world)) {
+	for i := range s.members {
+		if !w.hasPendingChange(w.logs[i]) { // see Source.CheckMembers
+			swapped := w
+			swapped.swapped |= 1 << i
+			next(swapped)
+		}
+		if w.swapped.has(i) && !w.winners.has(i) && w.unlocks < s.maxUnlocks {
+			unlocked := w
+			unlocked.swapped &^= 1 << i
+			unlocked.votes[i] = 0
+			unlocked.unlocks++
+			next(unlocked)
 		}
 	}
 }
@@ -165,9 +197,22 @@ func (s scenario) views(w world, i int) [][]Ballot {
 
 // outcome is a member's state after a round. A crash changes nothing, because the vote is durable.
 type outcome struct {
-	member int
-	vote   uint64
-	wins   bool
+	member     int
+	vote       uint64
+	supporters set // empty unless the member wins
+}
+
+// decide returns the outcome of a round in which member i has received these ballots.
+func (w world) decide(i int, received []Ballot) outcome {
+	own := w.ballot(i)
+	own.Vote = own.Choose(received)
+	o := outcome{member: i, vote: own.Vote}
+	if own.Wins(received) {
+		for _, supporter := range own.Supporters(received) {
+			o.supporters |= 1 << (supporter.Member - 1)
+		}
+	}
+	return o
 }
 
 // outcomes returns the possible results of the next round of any swapped member.
@@ -177,9 +222,7 @@ func (s scenario) outcomes(w world) (all []outcome) {
 			continue
 		}
 		for _, view := range s.views(w, i) {
-			own := w.ballot(i)
-			own.Vote = own.Choose(view)
-			if o := (outcome{i, own.Vote, own.Wins(view)}); !slices.Contains(all, o) {
+			if o := w.decide(i, view); !slices.Contains(all, o) {
 				all = append(all, o)
 			}
 		}
@@ -200,12 +243,18 @@ func (w world) election() world {
 
 // check returns an error if w violates the guarantee. stuck is set if no swapped member can take another step.
 func (s scenario) check(w world, stuck bool) error {
-	if bits.OnesCount8(uint8(w.winners)) > 1 {
+	// After an unlock, a second member can win. A member joins only one cluster, so only one of them gets a majority.
+	isFirstAttempt := w.unlocks == 0
+	if isFirstAttempt && bits.OnesCount8(uint8(w.winners)) > 1 {
 		return fmt.Errorf("members %v have all won", w.winners.ids())
 	}
 	current := set(0) // the members that know the committed voters
 	for i := range s.members {
-		if w.winners.has(i) && !w.logs[i].contains(w.committed) {
+		canServe := w.supporters[i].isMajorityOf(w.logs[i].voters())
+		if isFirstAttempt && w.winners.has(i) && !canServe {
+			return fmt.Errorf("the cluster of the winner %d cannot elect a leader", i+1)
+		}
+		if canServe && !w.logs[i].contains(w.committed) {
 			return fmt.Errorf("the winner %d lacks a committed entry", i+1)
 		}
 		if w.swapped.has(i) && w.logs[i].voters() == w.committed.voters() {
@@ -219,7 +268,7 @@ func (s scenario) check(w world, stuck bool) error {
 	}
 	// The usual case: the operator swaps one member after another, and the others still run etcd.
 	isBareMajority := bits.OnesCount8(uint8(current&voters)) == len(voters.ids())/2+1
-	if stuck && w.winners == 0 && isBareMajority {
+	if stuck && w.winners == 0 && isBareMajority && isFirstAttempt {
 		return fmt.Errorf("a majority was swapped, but none has won")
 	}
 	return nil
@@ -247,13 +296,7 @@ func (s scenario) search(t *testing.T) (states, decided int) {
 		queue = queue[:len(queue)-1]
 
 		s.etcdSteps(w, next)
-		for i := range s.members {
-			if !w.hasPendingChange(w.logs[i]) { // see Source.CheckMembers
-				swapped := w
-				swapped.swapped |= 1 << i
-				next(swapped)
-			}
-		}
+		s.operatorSteps(w, next)
 
 		outcomes, ok := known[w.election()]
 		if !ok {
@@ -264,8 +307,9 @@ func (s scenario) search(t *testing.T) (states, decided int) {
 		for _, o := range outcomes {
 			after := w
 			after.votes[o.member] = o.vote
-			if o.wins {
+			if o.supporters != 0 && !w.winners.has(o.member) {
 				after.winners |= 1 << o.member
+				after.supporters[o.member] = o.supporters
 			}
 			stuck = stuck && after == w
 			next(after)
@@ -302,6 +346,7 @@ func TestElection(t *testing.T) {
 		"one voter and a learner": {members: 2, voters: 0b01, changes: []set{0b11}, maxTerm: 2, maxEntries: 4},
 		"three voters":            {members: 3, voters: 0b111, maxTerm: 3, maxEntries: 3},
 		"growing and shrinking":   {members: 3, voters: 0b001, changes: []set{0b011, 0b111, 0b110}, maxTerm: 1, maxEntries: 4},
+		"further attempts":        {members: 3, voters: 0b111, maxTerm: 2, maxEntries: 3, maxUnlocks: 2},
 		"four voters":             {members: 4, voters: 0b1111, maxTerm: 1, maxEntries: 2},
 	})
 }

@@ -49,6 +49,7 @@ func (s *Starter) continueEtcd(ctx context.Context, j *Joiner) (*membership.Tabl
 		return nil, err
 	}
 	j.Cfg = *s.Cfg
+	j.Number = source.Ballot.InstanceID(j.Number)
 
 	stop := s.servePorts(serveInfo(w.info.Load), logReason)
 	table, data, err := w.run(ctx)
@@ -178,11 +179,7 @@ func (w *swap) elect(ctx context.Context) (joined *membership.Table, err error) 
 			w.publish(own)
 		}
 		if own.Wins(round.ballots) {
-			// The cluster can change its table only when it has a leader. So the members that will elect the first one
-			// must be in the table from the start, with their instance IDs.
-			for i, member := range w.source.Table.Members {
-				w.source.Table.Members[i].InstanceID = round.instanceIDs[member.ID]
-			}
+			w.admitSupporters(own, round)
 			return nil, nil
 		}
 
@@ -193,6 +190,15 @@ func (w *swap) elect(ctx context.Context) (joined *membership.Table, err error) 
 		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			return nil, err
 		}
+	}
+}
+
+// admitSupporters puts the instance IDs of this member's supporters into the table of the new cluster, so that they can
+// elect its first leader. Any other member must change the table to join, which requires a leader.
+func (w *swap) admitSupporters(own etcdswap.Ballot, round swapRound) {
+	table := w.source.Table
+	for _, supporter := range own.Supporters(round.ballots) {
+		table.Members[table.Index(supporter.Member)].InstanceID = round.instanceIDs[supporter.Member]
 	}
 }
 
@@ -279,7 +285,7 @@ func (w *swap) waitReason(own etcdswap.Ballot, round swapRound) string {
 
 	swapped := len(own.Counted(round.ballots))
 	if swapped >= own.Majority() {
-		return "waiting for the chosen member to create the cluster" + details
+		return "waiting for the chosen member to create the cluster; if nothing happens, swap the remaining members" + details
 	}
 	return fmt.Sprintf("waiting until a majority of etcd's voters run Pontoon: %d of %d do, and %d are needed; "+
 		"swap the next member now, because this one is not ready until then", swapped, len(own.Voters), own.Majority()) + details

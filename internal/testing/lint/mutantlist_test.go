@@ -30,6 +30,20 @@ var mutants = []mutant{
 		in:     ".",
 	},
 	{
+		name:   "a swapped member supports a log that is older than its own",
+		file:   "internal/replication/etcdswap/ballot.go",
+		before: "return compareLogs(other, b) > 0",
+		after:  "return false",
+		test:   "TestElection$",
+	},
+	{
+		name:   "a member still counts as a supporter after it has run etcd again",
+		file:   "internal/replication/etcdswap/ballot.go",
+		before: " ^ (b.Index << 1)",
+		after:  "",
+		test:   "TestElection$",
+	},
+	{
 		name:   "a swapped member votes for the longest log instead of the most recent one",
 		file:   "internal/replication/etcdswap/ballot.go",
 		before: "cmp.Compare(a.Term, b.Term), ",
