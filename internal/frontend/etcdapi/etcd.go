@@ -408,9 +408,13 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return errRetryWrite
 	}
 	for _, row := range errorTable {
-		if errors.Is(err, row.err) {
-			return row.answer
+		if !errors.Is(err, row.err) {
+			continue
 		}
+		if status.Code(row.answer) == codes.Unavailable && slices.Contains(watchMethods, callOf(ctx).path) {
+			return watchError(ctx, err)
+		}
+		return row.answer
 	}
 	switch {
 	case errors.Is(err, access.ErrUnknownToken) && len(callOf(ctx).Authorization) == 0: // a certificate of an unknown user

@@ -69,6 +69,22 @@ func TestUnknownOutcomeIsNotRetried(t *testing.T) {
 	}
 }
 
+// A watch that resumes at a member that is still starting must not get an error that makes etcd's client close it.
+func TestTemporaryErrorsKeepWatchesOpen(t *testing.T) {
+	n := serve(t)
+	for _, path := range []string{"/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"} {
+		for _, why := range []error{errs.NoState, errs.NewCluster, errs.StateSuspect, errs.NoLeader, errs.ReadTimeout} {
+			ctx := directCall(t)
+			callOf(ctx).path = path
+			// The client converts the errors that it knows, which removes their code.
+			seen := clientv3.ContextError(ctx, n.server.fail(ctx, why))
+			if status.Code(seen) != codes.Unavailable {
+				t.Errorf("%s, %v: the client sees %#v", path, why, seen)
+			}
+		}
+	}
+}
+
 func TestWatchNeedsLeader(t *testing.T) {
 	n := serve(t)
 	changes := n.dial(t, clientv3.Config{}).Watch(clientv3.WithRequireLeader(t.Context()), "a", clientv3.WithCreatedNotify())

@@ -72,7 +72,8 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 		mux.HandleFunc(pattern, t.forMembers(h))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, "this port is for members; the log shows the port for clients", http.StatusNotFound)
+		// A member that still runs etcd forwards lease requests here, and would take 404 to mean that the lease has expired.
+		http.Error(w, "this port is for members; the log shows the port for clients", http.StatusMisdirectedRequest)
 	})
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -91,7 +92,7 @@ func (t *Transport) forMembers(h http.HandlerFunc) http.HandlerFunc {
 		w.Header().Set("X-Server-From", t.ID.String())
 		w.Header().Set("X-Server-Version", version) // otherwise rafthttp ignores the status of a stream
 
-		status, err := t.checkHeaders(r.Header)
+		status, err := t.checkHeaders(r.Context(), r.Header)
 		if err == nil {
 			status, err = t.checkCertificate(r)
 		}
@@ -107,7 +108,7 @@ func (t *Transport) forMembers(h http.HandlerFunc) http.HandlerFunc {
 
 // checkHeaders returns the HTTP status and the error for a request that is not from a member of
 // this cluster.
-func (t *Transport) checkHeaders(h http.Header) (status int, err error) {
+func (t *Transport) checkHeaders(ctx context.Context, h http.Header) (status int, err error) {
 	// Both versions are parsed, because rafthttp panics if one is invalid. X-Server-Version takes precedence.
 	var major int64
 	for _, name := range []string{"X-Min-Cluster-Version", "X-Server-Version"} {
@@ -123,7 +124,7 @@ func (t *Transport) checkHeaders(h http.Header) (status int, err error) {
 	}
 
 	if h.Get("X-Etcd-Cluster-ID") != t.ClusterID.String() {
-		return t.rejectOtherCluster(h)
+		return t.rejectOtherCluster(ctx, h)
 	}
 	if major != 3 {
 		return http.StatusPreconditionFailed, errors.New("incompatible version") // rafthttp compares this text
@@ -132,24 +133,17 @@ func (t *Transport) checkHeaders(h http.Header) (status int, err error) {
 }
 
 // rejectOtherCluster returns the HTTP status and the error for a request with a different cluster ID.
-func (t *Transport) rejectOtherCluster(h http.Header) (status int, err error) {
+func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (status int, err error) {
 	// Invalid IDs are 0, which is not in any table.
 	cluster, _ := types.IDFromString(h.Get("X-Etcd-Cluster-ID"))
 	id, _ := types.IDFromString(h.Get("X-Server-From"))
-	if t.Node.Table().WasRemoved(uint64(cluster), uint64(id)) {
-		// For rafthttp, 410 means "you were removed".
-		return http.StatusGone, errors.New("that member was removed from the cluster")
-	}
-
 	table := t.Node.Table()
 	if len(table.Members) == 0 { // until its first snapshot, this member cannot tell what is wrong
 		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
 	}
-	if slices.Contains(table.Continues, uint64(cluster)) && table.Index(uint64(id)) >= 0 {
-		// Only after a swap does the table still contain the former cluster's other members.
-		t.Log.Error("a member still runs etcd, and cannot serve its clients; replace its binary with Pontoon",
-			zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")))
-		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
+	isKnown := table.IsRemoved(uint64(id)) || table.Index(uint64(id)) >= 0
+	if isKnown && slices.Contains(table.Continues, uint64(cluster)) {
+		return t.stopFormerMember(ctx, uint64(id), h.Get("X-PeerURLs"))
 	}
 
 	hint := "one of the two has a wrong --cluster or --data-dir: " +
@@ -161,6 +155,26 @@ func (t *Transport) rejectOtherCluster(h http.Header) (status int, err error) {
 		zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),
 		zap.Stringer("its_cluster", cluster), zap.Stringer("this_cluster", t.ClusterID))
 	return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
+}
+
+// stopFormerMember returns the HTTP status and the error for a member of the cluster that this one has replaced, by a
+// swap or by force. That member will never have a leader again, and would keep its clients' watches open forever. For
+// rafthttp, 410 means "you were removed", so the member exits, and its clients move to the other members.
+//
+// But the operator may have gone back to etcd, whose restored members have the same IDs as before, and may have missed
+// this member. So it sends 410 only after a majority has confirmed that its own cluster is still running.
+func (t *Transport) stopFormerMember(ctx context.Context, id uint64, url string) (status int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, getTimeout)
+	defer cancel()
+	if err := t.Node.ConfirmLeader(ctx); err != nil {
+		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch // the peer retries
+	}
+
+	if !t.Node.IsIDRemoved(id) { // only a swap keeps the former cluster's other members
+		t.Log.Error("a member still runs etcd, and was told to exit; keep its data, and replace its binary with Pontoon",
+			zap.Uint64("peer", id), zap.String("url", url))
+	}
+	return http.StatusGone, errors.New("that member's cluster was replaced")
 }
 
 // checkCertificate returns the HTTP status and the error if a request claims to be from a member other than the owner

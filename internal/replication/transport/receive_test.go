@@ -82,7 +82,7 @@ func TestRejectedRequests(t *testing.T) {
 	}{
 		{"garbage", "POST", "/raft", nil, strings.NewReader(garbage), 400},
 		{"an empty message", "POST", "/raft", nil, nil, 400},
-		{"a wrong method", "GET", "/raft", nil, nil, 404},
+		{"a wrong method", "GET", "/raft", nil, nil, 421},
 		{"another cluster", "POST", "/raft", head("X-Etcd-Cluster-ID", "1234"), strings.NewReader(garbage), 412},
 		{"a stream of another cluster", "GET", stream + "2", head("X-Etcd-Cluster-ID", "1234"), nil, 412},
 		{"a snapshot of another cluster", "POST", "/raft/snapshot", head("X-Etcd-Cluster-ID", "1234"), nil, 412},
@@ -96,7 +96,7 @@ func TestRejectedRequests(t *testing.T) {
 		{"a stream of this member itself", "GET", stream + "1", nil, nil, 404},
 		{"a stream without an ID", "GET", stream + "xyz", nil, nil, 404},
 		{"an unknown kind of stream", "GET", "/raft/stream/xyz/2", nil, nil, 404},
-		{"a stream with POST", "POST", stream + "2", nil, strings.NewReader(garbage), 404},
+		{"a stream with POST", "POST", stream + "2", nil, strings.NewReader(garbage), 421},
 		{"a stream of a removed member", "GET", stream + types.ID(66).String(), nil, nil, 410},
 		{"a message of a removed member", "POST", "/raft", head("X-Server-From", types.ID(66).String()), nil, 403},
 		{"a snapshot of garbage", "POST", "/raft/snapshot", nil, strings.NewReader(garbage), 400},
@@ -104,8 +104,9 @@ func TestRejectedRequests(t *testing.T) {
 		{"a snapshot without a snapshot message", "POST", "/raft/snapshot", nil,
 			bytes.NewReader(snapshotHead(t, raftpb.MsgHeartbeat)), 400},
 		{"a snapshot message without a file", "POST", "/raft", nil, bytes.NewReader(snapshotHead(t, raftpb.MsgSnap)[8:]), 400},
-		{"an unknown path", "GET", "/raft/xyz", nil, nil, 404},
-		{"the root", "GET", "/", nil, nil, 404},
+		{"an unknown path", "GET", "/raft/xyz", nil, nil, 421},
+		{"a lease renewal from etcd", "POST", "/leases", nil, nil, 421},
+		{"the root", "GET", "/", nil, nil, 421},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			if status, text := e.send(t, x.method, x.path, x.head, x.body); status != x.want {
@@ -115,6 +116,36 @@ func TestRejectedRequests(t *testing.T) {
 	}
 	if messages, files := len(e.node.received), len(e.node.files); messages+files > 0 {
 		t.Errorf("the node received %d messages and %d snapshots", messages, files)
+	}
+}
+
+// The members of a cluster that was replaced are told to exit, but not by a member whose own cluster is down.
+func TestFormerMembersAreStopped(t *testing.T) {
+	t.Parallel()
+	e := newEnd(t, 1)
+	e.node.table.Store(&membership.Table{
+		ClusterID: uint64(e.ClusterID),
+		Members:   []membership.Member{{ID: 1}, {ID: 2}},
+		Removed:   []uint64{3},
+		Continues: []uint64{5},
+	})
+	for _, x := range []struct {
+		cluster, member string
+		noLeader        bool
+		want            int
+	}{
+		{cluster: "5", member: "2", want: 410},
+		{cluster: "5", member: "3", want: 410},
+		{cluster: "5", member: "2", noLeader: true, want: 412},
+		{cluster: "5", member: "3", noLeader: true, want: 412},
+		{cluster: "5", member: "4", want: 412},
+		{cluster: "9", member: "2", want: 412},
+	} {
+		e.node.noLeader.Store(x.noLeader)
+		head := map[string]string{"X-Etcd-Cluster-ID": x.cluster, "X-Server-From": x.member}
+		if status, text := e.send(t, "GET", "/raft/stream/message/"+x.member, head, nil); status != x.want {
+			t.Errorf("%+v: status %d %q", x, status, text)
+		}
 	}
 }
 

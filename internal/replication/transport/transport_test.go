@@ -52,9 +52,10 @@ type testNode struct {
 
 	rejectFiles bool // reject snapshots without reading them
 
-	refused atomic.Int64
-	down    atomic.Int64 // calls of ReportDown
-	answer  error        // result of Change
+	noLeader atomic.Bool
+	refused  atomic.Int64
+	down     atomic.Int64 // calls of ReportDown
+	answer   error        // result of Change
 }
 
 func (n *testNode) Process(_ context.Context, m *raftpb.Message) error {
@@ -71,6 +72,12 @@ func (n *testNode) ReportDown(uint64)                          { n.down.Add(1) }
 func (n *testNode) Committed() uint64                          { return 0 }
 func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
 func (n *testNode) Refused(error)                              { n.refused.Add(1) }
+func (n *testNode) ConfirmLeader(context.Context) error {
+	if n.noLeader.Load() {
+		return errs.NoLeader
+	}
+	return nil
+}
 func (n *testNode) Change(context.Context, membership.TableChange) error {
 	return n.answer
 }
@@ -361,6 +368,7 @@ func TestOtherClusters(t *testing.T) {
 	former, other, member := newEnd(t, 2), newEnd(t, 3), newEnd(t, 1)
 	former.ClusterID, other.ClusterID = 5, 9
 	table := &membership.Table{ClusterID: uint64(member.ClusterID), Removed: []uint64{2}, Continues: []uint64{5}}
+	table.Members = []membership.Member{{ID: 1}}
 	member.node.table.Store(table)
 	core, logs := observer.New(zap.WarnLevel) // rafthttp logs a warning for streams
 	other.Log = zap.New(core)

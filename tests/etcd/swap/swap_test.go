@@ -151,7 +151,7 @@ func TestDeadVoter(t *testing.T) {
 	if !dead.tryEtcd() {
 		t.Fatal("etcd does not start on a member that has not been swapped")
 	}
-	current.waitForLog("a member still runs etcd, and cannot serve its clients")
+	current.waitForLog("a member still runs etcd, and was told to exit")
 	w.waitForProgress()
 	if dead.ready() {
 		t.Fatal("etcd is ready, although a majority runs Pontoon")
