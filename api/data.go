@@ -19,7 +19,7 @@ type Entry struct {
 	CreateRevision int64
 	ModRevision    int64
 	Version        int64         // number of puts since the key was created, from 1
-	Lease          int64         // 0 if the key has no lease; in JSON, decimal digits in a string
+	Lease          int64         // 0 if the key has no lease; in JSON, a decimal number in a string
 	Expires        time.Time     // zero if the key does not expire; in JSON, RFC 3339 in UTC
 	TTL            time.Duration // in exports: that of the lease; in JSON, a string such as "30s"
 	Protected      bool          // in exports: the cluster required authentication
@@ -183,9 +183,6 @@ func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 		e.Value = []byte(*raw.Value)
 	}
 
-	if raw.Lease < 0 {
-		return fmt.Errorf("api: invalid lease ID %d", raw.Lease)
-	}
 	e.TTL, err = time.ParseDuration(cmp.Or(raw.TTL, "0s"))
 	if err != nil {
 		return fmt.Errorf("api: invalid TTL of an entry: %w", err)

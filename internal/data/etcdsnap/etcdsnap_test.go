@@ -41,7 +41,7 @@ func randomState(r *rand.Rand) *kv.State {
 		var c kv.Command
 		switch r.IntN(20) {
 		case 0:
-			lease = r.Int64N(math.MaxInt64) + 1
+			lease = []int64{int64(r.Uint64()), int64(r.Uint64()), kv.MinLeaseID, -2, math.MaxInt64}[r.IntN(5)]
 			c = kv.Command{Op: kv.OpGrant, Lease: lease, TTL: time.Duration(1+r.IntN(100)) * time.Second}
 		case 1:
 			c = kv.Command{Op: kv.OpRevoke, Lease: lease}
@@ -122,7 +122,7 @@ func events(s *kv.State, from int64) (all []kv.Event) {
 }
 
 func leases(s *kv.State) (all []kv.Lease) {
-	s.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
+	s.AscendLeases(kv.MinLeaseID, 0, func(l kv.Lease, _ []string) bool {
 		all = append(all, kv.Lease{ID: l.ID, TTL: l.TTL, Keys: l.Keys})
 		return true
 	})
@@ -221,7 +221,11 @@ func TestDatabaseIsValid(t *testing.T) {
 		s := kv.NewClusterState()
 		for i := range shape.keys {
 			put := kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Value: make([]byte, shape.size)}
-			s.Apply(1, &kv.Batch{Commands: []kv.Command{put, {Op: kv.OpGrant, Lease: int64(i + 1), TTL: time.Hour}}}, nil)
+			grant := kv.Command{Op: kv.OpGrant, Lease: int64(i + 1), TTL: time.Hour}
+			if i%2 == 1 {
+				grant.Lease = -grant.Lease
+			}
+			s.Apply(1, &kv.Batch{Commands: []kv.Command{put, grant}}, nil)
 		}
 		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{NoSync: true})
 		if err != nil {
@@ -403,7 +407,7 @@ func TestRefused(t *testing.T) {
 		{"a long key", create(t, func(w *fixture) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
 		{"too much data", create(t, func(w *fixture) { put(w, 2, "a") }), "more memory"},
 		{"passwords", create(t, func(w *fixture) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--insecure"},
-		{"a negative lease", create(t, func(w *fixture) {
+		{"the reserved lease ID", create(t, func(w *fixture) {
 			w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: -1, TTL: 60})
 		}), "revoke it"},
 	} {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"io"
+	"math"
 	"slices"
 	"time"
 
@@ -125,11 +126,8 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	}
 	w.endBucket(keyBucket)
 
-	s.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
-		seconds := (l.TTL + time.Second - 1) / time.Second
-		w.addMessage(binary.BigEndian.AppendUint64(nil, uint64(l.ID)), &leasepb.Lease{ID: l.ID, TTL: int64(seconds)})
-		return w.err == nil
-	})
+	w.addLeases(s, 1, math.MaxInt64)
+	w.addLeases(s, kv.MinLeaseID, -1) // keys are sorted by their bytes, so negative IDs come last
 	w.endBucket(leaseBucket)
 
 	if start > 1 || s.History().ForEtcd().Compacted() > 0 {
@@ -165,4 +163,16 @@ func (w *writer) addMessage(key []byte, m proto.Message) {
 		w.err = err
 	}
 	w.add(key, value)
+}
+
+// addLeases adds the leases whose IDs are between first and last, inclusive.
+func (w *writer) addLeases(s *kv.State, first, last int64) {
+	s.AscendLeases(first, 0, func(l kv.Lease, _ []string) bool {
+		if l.ID > last {
+			return false
+		}
+		seconds := (l.TTL + time.Second - 1) / time.Second
+		w.addMessage(binary.BigEndian.AppendUint64(nil, uint64(l.ID)), &leasepb.Lease{ID: l.ID, TTL: int64(seconds)})
+		return w.err == nil
+	})
 }

@@ -114,7 +114,7 @@ func drawRecord(t *rapid.T, key string, revision int64, prev record) record {
 	length := rapid.OneOf(rapid.IntRange(0, 60), rapid.Just(pageSize/3), rapid.Just(2*pageSize)).Draw(t, "length")
 	e := Entry{
 		Key: key, ModRevision: revision, CreateRevision: revision, Version: 1,
-		Lease: rapid.Int64Range(0, 2).Draw(t, "lease"),
+		Lease: rapid.SampledFrom(append([]int64{0, 0, 1}, unusualLeases...)).Draw(t, "lease"),
 		Value: fmt.Appendf(nil, "%0*d", length, revision),
 	}
 	if prev != "" {

@@ -408,7 +408,7 @@ func (b *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
 //
 //	uvarint  0 if the key was created at the same revision, otherwise 1 plus its age in revisions
 //	uvarint  version; minus that of the base record if the key was created at the same revision
-//	uvarint  0 if the lease is the same, otherwise 1 plus its ID
+//	uvarint  0 if the lease is the same, otherwise 1 plus its ID, modulo 2^64; no lease has the ID -1
 //	         patch for the value, by appendPatch
 func appendDifference(dst []byte, base, next record) []byte {
 	if base == next {

@@ -419,17 +419,21 @@ func drawAnyCommand(t *rapid.T) Command {
 	case OpGrant:
 		c.TTL = drawTTL(t)
 	case OpKeepAlive:
-		c.Lease = rapid.Int64Range(1, 5).Draw(t, "lease")
+		c.Lease = drawLease(t)
 		if rapid.Bool().Draw(t, "another TTL") {
 			c.TTL = drawTTL(t)
 		}
 	case OpRevoke:
-		c.Lease = rapid.Int64Range(1, 5).Draw(t, "lease")
+		c.Lease = drawLease(t)
 	}
 	if c.Op != OpDelete && c.Op != OpDeleteRange {
 		c.Wall = rapid.Int64Range(0, 1<<41).Draw(t, "wall")
 	}
 	return c
+}
+
+func drawLease(t *rapid.T) int64 {
+	return rapid.OneOf(rapid.Int64Range(1, 5), rapid.SampledFrom(unusualLeases)).Draw(t, "lease")
 }
 
 func drawTTL(t *rapid.T) time.Duration {
@@ -462,7 +466,7 @@ func drawTxnPut(t *rapid.T) TxnOp {
 	case 0:
 		o.TTL = drawTTL(t)
 	case 1:
-		o.Lease = rapid.Int64Range(1, 5).Draw(t, "lease")
+		o.Lease = drawLease(t)
 	}
 	return o
 }

@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -10,6 +11,13 @@ import (
 // blocked when many leases start or end at the same time. A lease without keys counts as one key, and so does one that
 // is extended.
 const maxAdvanceKeys = 10_000
+
+// MinLeaseID is the lowest ID of a lease. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
+const MinLeaseID int64 = math.MinInt64
+
+// IsLeaseID reports whether a lease can have this ID. Zero means no lease. The ID -1 is reserved, because
+// appendDifference cannot encode it, and the lease clock uses it as a placeholder.
+func IsLeaseID(id int64) bool { return id != 0 && id != -1 }
 
 // lease is a lease in the state.
 type lease struct {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -90,8 +91,19 @@ func pickTTL(t *rapid.T) time.Duration {
 
 func drawValue(t *rapid.T) []byte { return rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "value") }
 
+// unusualLeases are the IDs at the ends of the valid ranges that only clients choose.
+var unusualLeases = []int64{MinLeaseID, -2, math.MaxInt64}
+
 // lease draws the ID of a lease, which usually exists.
 func (m *machine) lease(t *rapid.T) int64 {
+	if rapid.IntRange(0, 3).Draw(t, "unusual") == 3 {
+		return rapid.SampledFrom(unusualLeases).Draw(t, "lease")
+	}
+	return m.recentLease(t)
+}
+
+// recentLease draws an ID near the one that was assigned last.
+func (m *machine) recentLease(t *rapid.T) int64 {
 	return max(1, m.model.lastLease+rapid.SampledFrom([]int64{0, 0, 0, -1, -1, -2, -4, 1}).Draw(t, "lease"))
 }
 
@@ -159,13 +171,13 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-100, -5, -1, 0, 1}).Draw(t, "compact"))
 	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))
-		c.Lease = m.lease(t)
+		c.Lease = m.recentLease(t)
 	case OpAdvanceClock:
 		c.Advance = m.drawAdvance(t)
 		if rapid.IntRange(0, 2).Draw(t, "renews") == 0 {
-			for id := range int64(8) {
+			for _, id := range []int64{MinLeaseID, -2, 1, 2, 3, 4, 5, 6, 7, 8, math.MaxInt64} {
 				if rapid.IntRange(0, 3).Draw(t, "renewed") == 0 {
-					c.Advance.Renewed = append(c.Advance.Renewed, id+1)
+					c.Advance.Renewed = append(c.Advance.Renewed, id)
 				}
 			}
 		}

@@ -699,7 +699,7 @@ func stateText(s *State) string {
 		return true
 	})
 	fmt.Fprintf(&b, "revision %d applied %d len %d bytes %d\n", s.Revision(), s.Applied(), s.Len(), s.Bytes())
-	s.AscendLeases(0, 1<<20, func(l Lease, keys []string) bool {
+	s.AscendLeases(MinLeaseID, 1<<20, func(l Lease, keys []string) bool {
 		fmt.Fprintf(&b, "%+v %q\n", l, keys)
 		return true
 	})

@@ -20,7 +20,7 @@ import (
 //	uvarint  mod revision
 //	uvarint  mod revision minus create revision
 //	uvarint  version
-//	uvarint  lease
+//	uvarint  lease ID, in two's complement
 //	         the value, up to the end
 type record string
 
@@ -57,12 +57,13 @@ func readRecord(b []byte) (record, error) {
 	lease := n[3]
 	validRevisions := modRevision >= 1 && age >= 0 && age < modRevision
 	validVersion := version >= 1 && version <= age+1 // a revision puts a key at most once
+	validLease := lease == 0 || IsLeaseID(lease)
 	switch {
 	case in.err != nil:
 		return noRecord, in.err
 	case len(key) < 1 || len(key) > MaxKeySize:
 		return noRecord, fmt.Errorf("key of %d bytes: %w", len(key), ErrCorrupt)
-	case !validRevisions || !validVersion || lease < 0:
+	case !validRevisions || !validVersion || !validLease:
 		return noRecord, fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, ErrCorrupt)
 	}
 	return record(b), nil

@@ -100,12 +100,13 @@ func validateAdvance(c Command) error {
 		return fmt.Errorf("invalid wall clock %d", advance.Wall)
 	}
 
-	last := int64(0)
-	for _, id := range advance.Renewed {
-		if id <= last {
-			return fmt.Errorf("renewed lease %d follows %d", id, last)
+	for i, id := range advance.Renewed {
+		if err := checkLease(id); err != nil {
+			return err
 		}
-		last = id
+		if i > 0 && id <= advance.Renewed[i-1] {
+			return fmt.Errorf("renewed lease %d follows %d", id, advance.Renewed[i-1])
+		}
 	}
 	return nil
 }
@@ -198,7 +199,7 @@ func checkTTL(ttl time.Duration) error {
 }
 
 func checkLease(id int64) error {
-	if id < 1 {
+	if !IsLeaseID(id) {
 		return fmt.Errorf("invalid lease ID %d", id)
 	}
 	return nil

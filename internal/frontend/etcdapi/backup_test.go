@@ -143,7 +143,7 @@ func (n *twoAPIs) write() {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.State.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
+	n.State.AscendLeases(kv.MinLeaseID, 0, func(l kv.Lease, _ []string) bool {
 		n.leases = append(n.leases, l.ID)
 		return true
 	})

@@ -109,7 +109,7 @@ func (f *filler) addKeys() {
 		f.t.Fatal("the size of a value has no limit")
 	}
 	f.must(kv.Command{Op: kv.OpPut, Key: strings.Repeat("\x00", kv.MaxKeySize), Value: value[1:]})
-	for i, id := range []int64{1, kv.MaxSkippedLease, kv.MaxRevision, math.MaxInt64} {
+	for i, id := range []int64{kv.MinLeaseID, -2, 1, kv.MaxSkippedLease, kv.MaxRevision, math.MaxInt64} {
 		f.must(kv.Command{Op: kv.OpGrant, Lease: id, TTL: kv.MaxTTL})
 		f.must(kv.Command{Op: kv.OpPut, Key: f.text(i, 10), Lease: id})
 	}

@@ -366,7 +366,7 @@ func checkPut(r *pb.PutRequest) error {
 		return rpctypes.ErrGRPCValueProvided
 	case r.IgnoreLease && r.Lease != 0:
 		return rpctypes.ErrGRPCLeaseProvided
-	case r.Lease < 0:
+	case r.Lease != 0 && !kv.IsLeaseID(r.Lease):
 		return rpctypes.ErrGRPCLeaseNotFound
 	}
 	return nil

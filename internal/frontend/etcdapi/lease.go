@@ -48,7 +48,7 @@ func (s *Server) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.L
 
 // LeaseRevoke revokes a lease and deletes its keys.
 func (s *Server) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	if r.ID < 1 {
+	if !kv.IsLeaseID(r.ID) {
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
 	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpRevoke, Lease: r.ID})
@@ -165,7 +165,7 @@ func (s *Server) renewAs(ctx context.Context, signed *kv.Command, ids []int64) [
 		r := &all[i]
 		r.Command = new(*signed)
 		r.Command.Lease = id
-		if id < 1 {
+		if !kv.IsLeaseID(id) {
 			r.Result.Refused = kv.RefusedNoLease
 		} else {
 			valid = append(valid, r)
@@ -264,7 +264,7 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 			return err
 		}
 
-		from := int64(1)
+		from := kv.MinLeaseID
 		for {
 			page, more, err := s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})
 			if err != nil {

@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -134,10 +135,34 @@ func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
 func TestManyLeases(t *testing.T) {
 	n := serve(t)
 	for i := range int64(leasePage + 1) {
-		n.grant(t, i+1)
+		n.grant(t, kv.MinLeaseID+i)
 	}
 	r, err := n.server.LeaseLeases(directCall(t), &pb.LeaseLeasesRequest{})
 	if err != nil || len(r.Leases) != leasePage+1 {
 		t.Errorf("got %d leases, %v; want %d", len(r.GetLeases()), err, leasePage+1)
+	}
+}
+
+func TestNegativeLeaseIDs(t *testing.T) {
+	n := serve(t)
+	for _, id := range []int64{kv.MinLeaseID, -2} {
+		lockKey := base64.StdEncoding.EncodeToString(fmt.Appendf(nil, "a/%x", id)) // with a minus sign, as in etcd
+		withID := strings.NewReplacer("$ID", fmt.Sprint(id), "$KEY", lockKey).Replace
+		for _, step := range []struct{ call, body, want string }{
+			{"lease/grant", `{"ID":"$ID","TTL":60}`, `"ID":"$ID"`},
+			{"lock/lock", `{"name":"YQ==","lease":"$ID"}`, `"key":"$KEY"`},
+			{"kv/put", `{"key":"$KEY","lease":"$ID","prev_kv":true}`, `"lease":"$ID"`},
+			{"kv/txn", `{"compare":[{"key":"$KEY","target":"LEASE","lease":"$ID"}]}`, `"succeeded":true`},
+			{"kv/txn", `{"compare":[{"key":"$KEY","target":"LEASE","result":"LESS","lease":0}]}`, `"succeeded":true`},
+			{"lease/keepalive", `{"ID":"$ID"}`, `"TTL":"60"`},
+			{"lease/timetolive", `{"ID":"$ID","keys":true}`, `"keys":["$KEY"]`},
+			{"lease/leases", `{}`, `"leases":[{"ID":"$ID"}]`},
+			{"lease/revoke", `{"ID":"$ID"}`, `"header"`},
+		} {
+			_, got := n.post(t, "/v3/"+step.call, withID(step.body))
+			if want := withID(step.want); !strings.Contains(got, want) {
+				t.Fatalf("%s: got %s, want %s", step.call, got, want)
+			}
+		}
 	}
 }

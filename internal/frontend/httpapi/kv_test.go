@@ -31,7 +31,7 @@ func TestInvalidKeyOptions(t *testing.T) {
 		{"PUT /k?ttl=87600h", "", "ttl"},
 		{"PUT /k?ttl=30", "", "ttl"}, {"PUT /k?ttl=1.0000001s", "", "ttl"}, {"PUT /k?ttl=", "", "ttl"},
 		{"PUT /k?ttl=10y", "", "ttl"},
-		{"PUT /k?lease=0", "", "lease"}, {"PUT /k?lease=-7", "", "lease"}, {"PUT /k?lease=x", "", "lease"},
+		{"PUT /k?lease=0", "", "lease"}, {"PUT /k?lease=-1", "", "lease"}, {"PUT /k?lease=x", "", "lease"},
 		{"PUT /k?lease=07", "", "lease"}, {"PUT /k?lease=9223372036854775808", "", "lease"},
 		{"PUT /k?ttl=1s&lease=7", "", "ttl and lease"}, {"PUT /k?ttl=1s&ttl=1s", "", "ttl"},
 		{"PUT /k", "If-Match: 17", "If-Match"}, {"PUT /k", `If-Match: W/"17"`, "weak"},

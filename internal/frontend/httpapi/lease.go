@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"net/http"
 	"strconv"
 	"time"
@@ -29,9 +30,10 @@ func (c *Call) leaseID() (int64, error) {
 	return id, nil
 }
 
-// parseLeaseID accepts `[1-9][0-9]*` with up to 63 bits.
+// parseLeaseID parses a decimal number that kv.IsLeaseID accepts.
 func parseLeaseID(s string) (int64, bool) {
-	return parseNumber(s, 1, 1<<63-1)
+	id, ok := parseNumber(s, kv.MinLeaseID, math.MaxInt64)
+	return id, ok && kv.IsLeaseID(id)
 }
 
 func (c *Call) grantLease() error {
@@ -89,19 +91,20 @@ func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (rep
 
 // listLeases returns one page. The query option after is the ID of the last lease on the previous page.
 func (c *Call) listLeases() error {
-	after := int64(0)
+	from := kv.MinLeaseID
 	if c.opt.has(optAfter) {
-		var ok bool
-		if after, ok = parseLeaseID(c.opt.after); !ok {
-			return badRequest("query option after: invalid lease ID " + errs.Quote(c.opt.after) +
+		after, ok := parseLeaseID(c.opt.after)
+		if !ok || after == math.MaxInt64 { // no page follows the highest ID
+			return badRequest("query option after: invalid cursor " + errs.Quote(c.opt.after) +
 				"; pass `next` from the previous response unchanged")
 		}
+		from = after + 1
 	}
 
 	var page []replica.LeaseInfo
 	var more bool
 	err := c.req.Read(func(ctx context.Context) (err error) {
-		page, more, err = c.api.backend.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
+		page, more, err = c.api.backend.Leases(ctx, from, cmp.Or(c.opt.limit, defaultLimit), c.read)
 		return err
 	})
 	if err != nil {

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"encoding/json"
+	"math"
 	"regexp"
 	"strconv"
 	"strings"
@@ -18,6 +19,7 @@ func TestInvalidLeaseIDs(t *testing.T) {
 	_, b, addr := serveReference(t)
 	for _, id := range []string{
 		"", "0", "07", "-1", "+1", "1.0", "x", "1/keys", "%31", "9223372036854775808", "18446744073709551616",
+		"-0", "-07", "-9223372036854775809",
 	} {
 		for _, method := range []string{"GET", "HEAD", "PUT", "DELETE"} {
 			step := httpStep{call: method + " /v1/leases/" + id, status: 400, code: api.CodeBadRequest}
@@ -76,4 +78,33 @@ func TestLeaseKeysAreBudgeted(t *testing.T) {
 		{call: "GET /v1/leases", status: 429, code: api.CodeOverloaded},
 		{call: "PUT /v1/leases/1", status: 200, text: `~"keys":[],"key_count":20`},
 	})
+}
+
+// Clients of etcd's API can choose negative IDs.
+func TestNegativeLeaseIDs(t *testing.T) {
+	_, ref, addr := serveReference(t)
+	for _, id := range []int64{kv.MinLeaseID, -2, math.MaxInt64} {
+		ref.do(kv.Command{Op: kv.OpGrant, Lease: id, TTL: time.Minute})
+	}
+	const lowest, highest = "-9223372036854775808", "9223372036854775807"
+	for _, step := range []struct{ method, path, body, want string }{
+		{"PUT", "/v1/kv/a?lease=-2", "v", ""},
+		{"POST", "/v1/txn", `{"then":[{"put":{"key":"b","value":"v","lease":"-2"}}]}`, ""},
+		{"POST", "/v1/kv", `{"key":"c","value":"v","lease":"-2"}`, ""},
+		{"GET", "/v1/kv", "", `"lease":"-2"`},
+		{"PUT", "/v1/leases/-2", "", `"keys":["a","b","c"]`},
+		{"GET", "/v1/leases?limit=1", "", `"next":"` + lowest + `"`},
+		{"GET", "/v1/leases?limit=1&after=" + lowest, "", `"next":"-2"`},
+		{"GET", "/v1/leases?limit=1&after=-2", "", highest},
+		{"GET", "/v1/leases/" + lowest, "", lowest},
+		{"DELETE", "/v1/leases/" + lowest, "", ""},
+	} {
+		got := rawhttp.Exchange(t, addr, step.method, step.path, "", step.body)
+		if got.Status >= 300 || !strings.Contains(got.Body, step.want) {
+			t.Errorf("%s %s: got %d %s, want %s", step.method, step.path, got.Status, got.Body, step.want)
+		}
+	}
+
+	wrapsAround := httpStep{call: "GET /v1/leases?after=" + highest, status: 400, code: api.CodeBadRequest}
+	wrapsAround.run(t, addr, ref)
 }

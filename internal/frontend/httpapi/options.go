@@ -288,8 +288,8 @@ var queryOptions = map[string]queryOption{
 		c.read.Stale = v == "stale"
 		return c.read.Stale || v == "linearizable"
 	}},
-	"min_revision": idOption(optMinRevision, "a revision", 0, func(c *Call) *int64 { return &c.read.MinRevision }),
-	"revision":     idOption(optRevision, "a revision", 1, func(c *Call) *int64 { return &c.read.Revision }),
+	"min_revision": revisionOption(optMinRevision, 0, func(c *Call) *int64 { return &c.read.MinRevision }),
+	"revision":     revisionOption(optRevision, 1, func(c *Call) *int64 { return &c.read.Revision }),
 	"at": {optRevision, "an RFC 3339 time such as 2030-01-02T15:04:05Z; write + as %2B", func(c *Call, v string) bool {
 		return c.opt.at.UnmarshalText([]byte(v)) == nil && !c.opt.at.IsZero()
 	}},
@@ -305,7 +305,10 @@ var queryOptions = map[string]queryOption{
 	"ttl": {optTTL, wantTTL, func(c *Call, v string) bool {
 		return readDuration(&c.opt.ttl, v, minTTL, maxTTL) && c.opt.ttl%time.Millisecond == 0
 	}},
-	"lease": idOption(optLease, "a lease ID", 1, func(c *Call) *int64 { return &c.opt.lease }),
+	"lease": {optLease, "a lease ID, such as 7", func(c *Call, v string) (ok bool) {
+		c.opt.lease, ok = parseLeaseID(v)
+		return ok
+	}},
 
 	"prefix": {optPrefix | optWatchPrefix, wantKey + ", and not empty in an undo", func(c *Call, v string) bool {
 		c.opt.prefix = v
@@ -360,7 +363,7 @@ var queryOptions = map[string]queryOption{
 	"delete":    flagOption(optDelete),
 	"dry_run":   flagOption(optDryRun),
 	"leased":    flagOption(optLeased),
-	"base":      idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
+	"base":      revisionOption(optBase, 1, func(c *Call) *int64 { return &c.opt.base }),
 
 	"change": {optChange, "a revision, or a range of revisions such as 17-42", func(c *Call, v string) bool {
 		first, last, isRange := strings.Cut(v, "-")
@@ -396,9 +399,9 @@ func flagOption(opt optionSet) queryOption {
 	return queryOption{opt, "true, false or empty", func(c *Call, v string) bool { return c.opt.readFlag(opt, v) }}
 }
 
-// idOption returns an option whose value is a revision or a lease ID.
-func idOption(opt optionSet, what string, least int64, field func(*Call) *int64) queryOption {
-	return queryOption{opt, fmt.Sprintf("%s, a whole number from %d", what, least), func(c *Call, v string) bool {
+// revisionOption returns an option whose value is a revision.
+func revisionOption(opt optionSet, least int64, field func(*Call) *int64) queryOption {
+	return queryOption{opt, fmt.Sprintf("a revision, a whole number from %d", least), func(c *Call, v string) bool {
 		return readNumber(field(c), v, least, math.MaxInt64)
 	}}
 }
@@ -432,8 +435,8 @@ func (o *callOptions) readFlag(flag optionSet, value string) bool {
 	return value == "" || value == "true" || value == "false"
 }
 
-// parseNumber parses a decimal number without sign or leading zeros. So equal numbers always have the same text, which
-// entity tags require.
+// parseNumber parses a decimal number without a plus sign or leading zeros. So equal numbers always have the same text,
+// which entity tags require.
 func parseNumber(s string, least, most int64) (int64, bool) {
 	n, err := strconv.ParseInt(s, 10, 64)
 	return n, err == nil && strconv.FormatInt(n, 10) == s && n >= least && n <= most

@@ -509,6 +509,9 @@ func (h *history) putTTL(p *process, client int, timeout time.Duration, done fun
 func (h *history) grant(p *process, client int, next func()) {
 	l := &lease{ttl: h.rand.Between(300*ms, 3*time.Second).Truncate(ms)}
 	op := h.write(client, "grant", "", &kv.Command{Op: kv.OpGrant, TTL: l.ttl})
+	if unique := int64(len(h.ops)); unique%2 == 0 {
+		op.cmd.Lease = -unique // chosen by the client
+	}
 	h.propose(p, op, time.Second, func(err error) {
 		if err != nil {
 			next()

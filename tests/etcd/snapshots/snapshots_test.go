@@ -3,12 +3,14 @@ package snapshots
 
 import (
 	"fmt"
+	"math"
 	"net/url"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
@@ -61,10 +63,11 @@ func change(t *testing.T, c *clientv3.Client) (compacted int64) {
 		harness.Must(t, err)
 		return r.Header.Revision
 	}
-	for _, ttl := range []int64{1000, 2000} {
-		lease, err := c.Grant(t.Context(), ttl)
+	for i, id := range []int64{0, 0, -2, math.MinInt64} { // the server replaces 0 with an ID
+		ttl := int64(i+1) * 1000
+		lease, err := clientv3.RetryLeaseClient(c).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: ttl})
 		harness.Must(t, err)
-		do(clientv3.OpPut(fmt.Sprint("lease", ttl), "", clientv3.WithLease(lease.ID)))
+		do(clientv3.OpPut(fmt.Sprint("lease", ttl), "", clientv3.WithLease(clientv3.LeaseID(lease.ID))))
 	}
 	for i := range 100 {
 		key, value := fmt.Sprint("key", i%7), fmt.Sprint(i)
