@@ -247,6 +247,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.hijackToGRPC(w, r)
 		return
 	}
+	if strings.HasPrefix(r.Header.Get("Content-Type"), grpcContentType) {
+		refuseGRPCOverHTTP1(w)
+		return
+	}
 	r = r.WithContext(withJSONCall(r))
 	if s.V1 != nil && strings.HasPrefix(r.URL.Path, "/v1/") {
 		s.serveV1(w, r)

@@ -190,3 +190,21 @@ func TestJSONBodiesAreBounded(t *testing.T) {
 		t.Errorf("with a wrong token: %s", resp.Status)
 	}
 }
+
+// The error must arrive even if the request never ends, as with a watch.
+func TestGRPCOverHTTP1(t *testing.T) {
+	n := serve(t)
+	requests, _ := io.Pipe()
+	defer requests.Close()
+	resp, err := http.Post(n.url+"/etcdserverpb.Watch/Watch", "application/grpc+proto", requests)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK || resp.ContentLength != 0 {
+		t.Errorf("got %s with %d bytes, want an empty gRPC response", resp.Status, resp.ContentLength)
+	}
+	if h := resp.Header; h.Get("Grpc-Status") != "12" || !strings.Contains(h.Get("Grpc-Message"), "proxy") {
+		t.Errorf("got %v, want Unimplemented with advice", h)
+	}
+}

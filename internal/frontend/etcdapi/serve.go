@@ -8,10 +8,12 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/frontend"
@@ -51,6 +53,9 @@ func (s *Server) Close() error {
 }
 
 // TLS makes gRPC clients use HTTP/2 and all others HTTP/1.1: only gRPC clients do not offer HTTP/1.1.
+//
+// A proxy that offers both protocols therefore cannot forward gRPC. With HTTP/2, it would send gRPC and JSON on the same
+// connection, which only net/http can serve. That would bypass the limits on memory and slow readers in rpcConn.
 func TLS(c *tls.Config) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		c, err := c.GetConfigForClient(hello)
@@ -60,6 +65,19 @@ func TLS(c *tls.Config) *tls.Config {
 		}
 		return c, err
 	}}
+}
+
+const grpcContentType = "application/grpc"
+
+// refuseGRPCOverHTTP1 responds to a gRPC call that a proxy has forwarded over HTTP/1.1. The status is in the header of
+// an empty response, because most gRPC clients do not show the body of an HTTP error.
+func refuseGRPCOverHTTP1(w http.ResponseWriter) {
+	h := w.Header()
+	h.Set("Content-Type", grpcContentType)
+	h.Set("Grpc-Status", strconv.Itoa(int(codes.Unimplemented)))
+	h.Set("Grpc-Message", "cannot serve gRPC over HTTP/1.1; "+
+		"configure the proxy to forward TCP, or to offer only HTTP/2 when it connects to a member")
+	h.Set("Connection", "close") // otherwise, net/http would first wait for the end of a stream's requests
 }
 
 // plainConn hides TLS from net/http, which would otherwise use the negotiated protocol.
