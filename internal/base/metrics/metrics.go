@@ -60,6 +60,7 @@ func New(r prometheus.Registerer) *Events {
 type State struct {
 	HasLeader          bool    `name:"has_leader" help:"1 if this member knows a leader."`
 	IsLeader           bool    `name:"is_leader" help:"1 if this member is the leader."`
+	IsLearner          bool    `name:"is_learner" help:"1 if this member is a learner."`
 	Term               uint64  `name:"term" help:"Raft term."`
 	Voters             int     `name:"voters" help:"Voting members."`
 	ConnectedVoters    int64   `name:"connected_voters" help:"Voters connected to this member, including itself."`
@@ -143,6 +144,7 @@ func Handler(g prometheus.Gatherer) http.Handler {
 var etcdNames = map[string][]string{
 	"pontoon_has_leader":             {"etcd_server_has_leader"},
 	"pontoon_is_leader":              {"etcd_server_is_leader"},
+	"pontoon_is_learner":             {"etcd_server_is_learner"},
 	"pontoon_leader_changes_total":   {"etcd_server_leader_changes_seen_total"},
 	"pontoon_committed_index":        {"etcd_server_proposals_committed_total"},
 	"pontoon_applied_index":          {"etcd_server_proposals_applied_total"},

@@ -125,6 +125,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 	}
 
 	st := s.node.Status(ctx)
+	size := max(st.Sizes.DataBytes, 1) // JSON omits a zero, but clients expect the field even if the store is empty
 	resp := &pb.StatusResponse{
 		Header:           s.header(st.Revision),
 		Version:          version.Version,
@@ -135,8 +136,8 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 		RaftIndex:        st.CommittedIndex,
 		RaftAppliedIndex: st.AppliedIndex,
 		RaftTerm:         st.Term,
-		DbSize:           st.Sizes.DataBytes,
-		DbSizeInUse:      st.Sizes.DataBytes,
+		DbSize:           size,
+		DbSizeInUse:      size,
 		DbSizeQuota:      st.Sizes.MaxDataBytes,
 	}
 
@@ -198,6 +199,7 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		}
 		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
 			sum := crc32.NewIEEE()
+			fmt.Fprint(sum, "keys ") // otherwise, an empty store would have the hash 0, which JSON omits
 			v.Ascend(kv.Span{}, func(e kv.Entry) bool {
 				fmt.Fprintf(sum, "%d %d %d %d %q ", e.ModRevision, e.CreateRevision, e.Version, e.Lease, e.Key)
 				_, _ = sum.Write(e.Value) // never fails

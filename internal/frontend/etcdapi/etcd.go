@@ -168,6 +168,8 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		b.Reclaim = func(principal string, n int64) bool { return s.closeStuck(share{b, principal}, n) }
 	}
 
+	registerVersion(m.Registry)
+
 	s.http = conns.NewHTTP1Server(s, log)
 	s.incoming = &rpcListener{ready: make(chan net.Conn)}
 	s.incoming.closed, s.incoming.close = context.WithCancel(context.Background())

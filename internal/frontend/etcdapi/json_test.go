@@ -208,3 +208,12 @@ func TestGRPCOverHTTP1(t *testing.T) {
 		t.Errorf("got %v, want Unimplemented with advice", h)
 	}
 }
+
+func TestEmptyStoreHasSizeAndHash(t *testing.T) {
+	n := serve(t)
+	for field, call := range map[string]string{"dbSize": "status", "dbSizeInUse": "status", "hash": "hash"} {
+		if _, got := n.post(t, "/v3/maintenance/"+call, "{}"); !strings.Contains(got, `"`+field+`":`) {
+			t.Errorf("%s is missing in %s", field, got)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"go.etcd.io/etcd/api/v3/version"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -20,6 +21,15 @@ type Monitoring struct {
 	Registry prometheus.Registerer // receives the metrics of calls
 	Handler  http.Handler          // serves /metrics
 	Public   bool                  // /metrics requires no token, as in etcd
+}
+
+// registerVersion exports the version of etcd whose API the server implements.
+func registerVersion(reg prometheus.Registerer) {
+	promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+		Name:        "etcd_server_version",
+		Help:        "Always 1. The label has the version of etcd whose API this member implements.",
+		ConstLabels: prometheus.Labels{"server_version": version.Version},
+	}).Set(1)
 }
 
 // callMetrics count gRPC and JSON calls. They have the names and labels that etcd's alerts use.

@@ -12,11 +12,13 @@ func (r *Reporter) Gauges() metrics.State {
 	applied := r.o.State.Status.Load() // first, so that it is not ahead of the commit index
 	now := r.o.Raft.Load()
 	table := now.Members
+	self, listed := table.Get(r.o.Config.ID)
 	quota := r.o.Quota
 	data := r.o.Data.Summary()
 	return metrics.State{
 		HasLeader:       now.Lead != raft.None,
 		IsLeader:        now.Lead == r.o.Config.ID,
+		IsLearner:       !listed || self.Learner,
 		Term:            now.Term,
 		Level:           table.Level(),
 		Voters:          len(table.Voters()),

@@ -146,7 +146,7 @@ func TestGaugeValues(t *testing.T) {
 	}
 	for name, want := range map[string]float64{
 		"has_leader": 1, "is_leader": 0, "term": 12, "level": 6, "voters": 3, "connected_voters": 2, "stalled_members": 1,
-		"applied_index": 60, "committed_index": 75, "apply_lag_entries": 15, "proposals_queued": 17,
+		"applied_index": 60, "committed_index": 75, "apply_lag_entries": 15, "proposals_queued": 17, "is_learner": 1,
 		"disk_low": 0, "disk_free_bytes": 2000, "disk_reserve_bytes": 1000, "disk_sync_seconds": 0.25,
 		"memory_low": 1, "data_bytes": 400, "max_data_bytes": 300, "recovering": 0, "diverged": 0, "watches": 1,
 		"keys": 4, "revision": 9, "compact_revision": 7, "state_bytes": 24, "leases": 1, "idempotency_results": 0,

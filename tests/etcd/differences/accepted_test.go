@@ -21,7 +21,6 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 		"if several errors apply, a different one may be returned",
 	},
 	{`^Watch/Watch`, `\.prev_kv\.`, "events have their previous entry, even if its revision was compacted"},
-	{`^Maintenance/Status`, `^dbSize`, "an empty store has the size 0"},
 	{`^Maintenance/Defragment`, `^( = empty|header)`, "nothing has to be defragmented; the response also has a header"},
 	{`Cluster/MemberList`, `^members`, "other IDs, names and URLs"},
 	{`Auth/Authenticate`, `^header.revision = `, "a login does not read the store"},
