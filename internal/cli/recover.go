@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
@@ -15,12 +18,12 @@ import (
 )
 
 func recoverCommand() *cobra.Command {
-	var dir string
+	var dir, snapshot string
 	var id uint64
 	var dryRun bool
 	c := &cobra.Command{
-		Use:   "recover --data-dir DIR [--id N] [--dry-run]",
-		Short: "force a new cluster from one member after losing the majority",
+		Use:   "recover --data-dir DIR [--id N] [--dry-run | --etcd-snapshot FILE]",
+		Short: "force a new cluster from one member after losing the majority, or export its data for etcd",
 		Long: `Force a new cluster from one member after losing the majority.
 
 The member whose data is in DIR becomes the only member of a new cluster. It must be stopped. It keeps
@@ -32,44 +35,99 @@ command with --dry-run for each. Choose the highest last term, even if its last 
 Only if the terms are equal, choose the highest last index.
 
 Run this command as root or as the user of the server. Then start the member as before. To get the
-other members back, start them without their old data and with --replace.`,
-		Example:               "  pontoon recover --data-dir /var/lib/pontoon",
+other members back, start them without their old data and with --replace.
+
+With --etcd-snapshot, the command instead exports the member's data for etcdutl snapshot restore, and
+changes nothing in DIR. Even the leader's log can lack acknowledged writes, so stop all members, and
+export the newest log among a majority of the voters. See "Go back to etcd" in docs/move-from-etcd.md.`,
+		Example: "  pontoon recover --data-dir /var/lib/pontoon\n" +
+			"  pontoon recover --data-dir /var/lib/etcd --etcd-snapshot pontoon.db",
 		Args:                  cobra.NoArgs,
 		DisableFlagsInUseLine: true,
 	}
 	c.Flags().StringVar(&dir, "data-dir", "", "data `directory` of the member")
 	c.Flags().Uint64Var(&id, "id", 0, "`id` of the member, to make sure that it is the right one")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only print where the member's log ends")
+	c.Flags().StringVar(&snapshot, "etcd-snapshot", "", "only export the member's data to a new `file` in etcd's format")
+	c.MarkFlagsMutuallyExclusive("dry-run", "etcd-snapshot")
 	_ = c.MarkFlagRequired("data-dir") // it fails only if there is no such flag
-	c.RunE = runE(func(c *cobra.Command) error {
-		dir = config.LocateData(dir)
-		if err := becomeOwner(dir); err != nil {
-			return err
+	c.RunE = runE(func(c *cobra.Command) (err error) {
+		switch {
+		case dryRun:
+			err = printLogEnd(c, dir, id)
+		case c.Flags().Changed("etcd-snapshot"): // an empty name must not force a new cluster
+			err = exportForEtcd(c, dir, id, snapshot)
+		default:
+			err = forceNewCluster(c, config.LocateData(dir), id)
 		}
-		encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
-		log := zap.New(zapcore.NewCore(encoder, zapcore.AddSync(c.ErrOrStderr()), zap.WarnLevel))
-		a, err := join.ForceNewCluster(c.Context(), dir, id, dryRun, log)
-		backups := (&config.Config{DataDir: dir}).DefaultBackupDir()
 		if errors.Is(err, storage.ErrDamaged) {
-			return fmt.Errorf("%w; without --backup-dir, the member keeps its backups in %s", err, backups)
+			return fmt.Errorf("%w; without --backup-dir, the member keeps its backups in %s", err, defaultBackupDir(dir))
 		}
-		if err != nil {
-			return err
-		}
-		if dryRun {
-			_, err = fmt.Fprintf(c.OutOrStdout(), "Member %d: last term %d, last index %d. Nothing was changed.\n",
-				a.ID, a.LastTerm, a.Last)
-			return err
-		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), `Member %d is now the only member of the new cluster %016x.
+		return err
+	})
+	return c
+}
+
+func defaultBackupDir(dir string) string {
+	return (&config.Config{DataDir: config.LocateData(dir)}).DefaultBackupDir()
+}
+
+// warningLog returns a logger that prints warnings and errors to standard error.
+func warningLog(c *cobra.Command) *zap.Logger {
+	encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
+	return zap.New(zapcore.NewCore(encoder, zapcore.AddSync(c.ErrOrStderr()), zap.WarnLevel))
+}
+
+func forceNewCluster(c *cobra.Command, dir string, id uint64) error {
+	if err := becomeOwner(dir); err != nil {
+		return err
+	}
+	a, err := join.ForceNewCluster(c.Context(), dir, id, warningLog(c))
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(c.OutOrStdout(), `Member %d is now the only member of the new cluster %016x.
 Its commit index was %d and its log ends at %d. Entries in between are now committed,
 even if no client received a reply; later writes may be lost.
 Start it as before. Start the others without their old data, with --replace, and with this member in --cluster.
 pontoon undo cannot reach earlier changes; to get keys from an earlier backup, use pontoon restore DIR --prefix P.
 Without --backup-dir, the member keeps its backups in %s.
 The old files are in %s; delete them when you are sure that nothing is missing.
-`, a.ID, a.Table.ClusterID, a.Committed, a.Last, backups, filepath.Join(dir, "replaced"))
+`, a.ID, a.Table.ClusterID, a.Committed, a.Last, defaultBackupDir(dir), filepath.Join(dir, "replaced"))
+	return err
+}
+
+func printLogEnd(c *cobra.Command, dir string, id uint64) error {
+	m, err := join.ReadStopped(c.Context(), dir, id, warningLog(c))
+	if err != nil {
 		return err
-	})
-	return c
+	}
+	_, err = fmt.Fprintln(c.OutOrStdout(), describeLog(m)+"Nothing was changed.")
+	return err
+}
+
+// describeLog says where a member's log ends, and how to find a log that contains all acknowledged writes.
+func describeLog(m *join.StoppedMember) string {
+	var voters []string
+	for _, voter := range m.Members.Members {
+		if !voter.Learner {
+			voters = append(voters, cmp.Or(voter.Name, fmt.Sprint(voter.ID)))
+		}
+	}
+	text := fmt.Sprintf("Member %d: last term %d, last index %d.\n", m.Meta.MemberID, m.LastTerm(), m.Last())
+	text += fmt.Sprintf("Voters of cluster %016x: %s.\n", m.Meta.ClusterID, strings.Join(voters, ", "))
+
+	switch {
+	case m.LostData:
+		text += "This member has lost data, so it does not count toward a majority.\n"
+	case !slices.Contains(m.Members.Voters(), m.Meta.MemberID):
+		text += "This member is not a voter, so it does not count toward a majority.\n"
+	}
+	if len(m.Members.Members) == 1 {
+		return text
+	}
+	return text + fmt.Sprintf(`Even the leader's log can lack acknowledged writes. To keep all of them, stop all members, run
+--dry-run on a majority of these voters (at least %d of %d), and use the newest log: the one with the
+highest last term or, if the terms are equal, with the highest last index.
+`, len(voters)/2+1, len(voters))
 }

@@ -56,7 +56,7 @@ func wantLossReported(s *harness.Cluster, id int) {
 func TestSoleVoterAsksLearner(t *testing.T) {
 	t.Parallel()
 	s := rollBackSoleVoter(t)
-	wrongMember := harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1), "--dry-run")
+	wrongMember := harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1))
 	wrongMember.WantFailure(1, "run pontoon recover on a learner")
 	s.Spawn(2).WaitForLog("serves clients")
 	s.Spawn(1).WantFailure(1, "member 2 has committed entry")

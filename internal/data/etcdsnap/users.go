@@ -152,8 +152,11 @@ func decodeUser(value []byte) (kv.Token, error) {
 // starts from a snapshot of s and requires authentication.
 func HasRoot(s *kv.State) bool {
 	root, _ := s.Token(kv.Root)
-	return slices.Contains(root.Roles, kv.Root)
+	return Includes(&root) && slices.Contains(root.Roles, kv.Root)
 }
+
+// Includes reports whether snapshots contain t. etcd's format can represent only users that do not expire.
+func Includes(t *kv.Token) bool { return t.User && t.TTL == 0 && t.Name != kv.AnonymousName }
 
 // addAuthMode records that the cluster requires authentication. It does so even if no user can log in, because etcd
 // would otherwise serve the keys to everyone.
@@ -162,8 +165,7 @@ func (w *writer) addAuthMode() {
 	w.endBucket(authBucket)
 }
 
-// addUsers adds the users and roles, if there are any. etcd's format cannot represent other tokens, or users that
-// expire.
+// addUsers adds the users and roles, if there are any.
 func (w *writer) addUsers(s *kv.State) {
 	if s.AuthRevision() == 0 {
 		return
@@ -180,7 +182,7 @@ func (w *writer) addUsers(s *kv.State) {
 	w.endBucket(roleBucket)
 
 	for _, t := range s.Tokens() {
-		if t.User && t.TTL == 0 && t.Name != kv.AnonymousName {
+		if Includes(&t) {
 			w.addMessage([]byte(t.Name), &authpb.User{
 				Name:     []byte(t.Name),
 				Password: []byte(t.Bcrypt),

@@ -84,6 +84,13 @@ func startOf(h kv.History, stop func() error) (start int64, err error) {
 // Size returns the number of bytes that Write writes.
 func (f *File) Size() int64 { return int64(f.pages)*pageSize + sha256.Size }
 
+// LacksLastChanges reports whether the history lacks even the changes of the last revision. etcd cannot mark these
+// changes as compacted, so a watch that resumes at that revision would silently miss its deletes.
+func (f *File) LacksLastChanges() bool {
+	start := f.start.Revision()
+	return start > 1 && start == f.start.State().Revision()
+}
+
 // Write writes the file to out.
 func (f *File) Write(out io.Writer) error {
 	sum := sha256.New()

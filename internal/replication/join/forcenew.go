@@ -20,10 +20,9 @@ import (
 // ForcedCluster is the result of ForceNewCluster.
 type ForcedCluster struct {
 	ID        uint64            // the member's ID
-	Table     *membership.Table // the new cluster's table; nil after a dry run
+	Table     *membership.Table // the new cluster's table
 	Committed uint64            // the member's previous commit index
 	Last      uint64            // index of the last entry in its log, now the commit index
-	LastTerm  uint64            // term of that entry
 }
 
 // errNothingToForce marks refusals after which the member can simply be started normally.
@@ -35,7 +34,7 @@ const forcedWarning = "this member is now the only member of a new cluster, and 
 // ForceAtStart implements etcd's --force-new-cluster for a member that has Pontoon's data. Unlike ForceNewCluster, it
 // succeeds if there is nothing to do, because operators often leave the flag set for the next start.
 func ForceAtStart(ctx context.Context, dir string, log *zap.Logger) error {
-	forced, err := ForceNewCluster(ctx, dir, 0, false, log)
+	forced, err := ForceNewCluster(ctx, dir, 0, log)
 	if errors.Is(err, errNothingToForce) {
 		return nil
 	}
@@ -48,19 +47,13 @@ func ForceAtStart(ctx context.Context, dir string, log *zap.Logger) error {
 
 // ForceNewCluster makes the member whose data is in dir the only member of a new cluster. If id is
 // not 0, it must be this member's current ID or its --id. ForceNewCluster fails while a majority of the current
-// cluster is available, because this member may lack acknowledged writes. A dry run only checks
-// whether it is possible.
-func ForceNewCluster(
-	ctx context.Context, dir string, id uint64, dryRun bool, log *zap.Logger,
-) (forced *ForcedCluster, err error) {
+// cluster is available, because this member may lack acknowledged writes.
+func ForceNewCluster(ctx context.Context, dir string, id uint64, log *zap.Logger) (forced *ForcedCluster, err error) {
 	if _, err := os.Stat(filepath.Join(dir, "LOCK")); err != nil {
 		return nil, fmt.Errorf("%w: %s is not the data directory of a member: %w", errNothingToForce, dir, err)
 	}
-	if owner := storage.ReadOwner(dir); id == 0 || id == owner.FlagID {
-		id = owner.MemberID
-	}
 
-	disk, err := storage.Open(dir, id, log)
+	disk, err := storage.Open(dir, currentID(dir, id), log)
 	if err != nil {
 		return nil, err
 	}
@@ -79,31 +72,35 @@ func ForceNewCluster(
 		return nil, err
 	}
 
-	self, err := identity.Stored(dir, log)
-	if err != nil {
-		return nil, fmt.Errorf("%w: could not query the other members: %w; if none of them is running, delete %s",
-			storage.ErrRefused, err, filepath.Join(dir, "tls"))
-	}
 	table := loaded.TableAt(math.MaxUint64)
 	if err := CheckLevel(membership.Level, table); err != nil {
 		return nil, err
 	}
-	call := transport.PeerClient{Identity: self, Plain: true}
-	if err := checkUnavailable(ctx, call, table, loaded.Meta.MemberID, lostData); err != nil {
+	running, err := runningMembers(ctx, dir, table, log)
+	if err != nil {
+		return nil, fmt.Errorf("%w: could not query the other members: %w; if none of them is running, delete %s",
+			storage.ErrRefused, err, filepath.Join(dir, "tls"))
+	}
+	if err := checkUnavailable(running, table, loaded.Meta.MemberID, lostData); err != nil {
 		return nil, err
 	}
 
-	forced = &ForcedCluster{ID: loaded.Meta.MemberID, Committed: loaded.Hard.GetCommit(), Last: loaded.Last(), LastTerm: loaded.LastTerm()}
-	if !dryRun {
-		forced.Table, err = disk.ForceNewCluster(loaded)
-	}
+	forced = &ForcedCluster{ID: loaded.Meta.MemberID, Committed: loaded.Hard.GetCommit(), Last: loaded.Last()}
+	forced.Table, err = disk.ForceNewCluster(loaded)
 	return forced, err
 }
 
+// currentID returns the ID of the member whose data is in dir if id is 0 or that member's --id, and otherwise id.
+func currentID(dir string, id uint64) uint64 {
+	if owner := storage.ReadOwner(dir); id == 0 || id == owner.FlagID {
+		return owner.MemberID
+	}
+	return id
+}
+
 // checkUnavailable returns an error if starting member id is enough to make the cluster available. A member that has
-// lost data does not count toward a majority. Its table may be outdated, so the tables of the others count, too.
-func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64, lostData bool) error {
-	running := runningMembers(ctx, call, table)
+// lost data does not count toward a majority.
+func checkUnavailable(running memberViews, table *membership.Table, id uint64, lostData bool) error {
 	if !lostData {
 		if len(table.Members) == 1 {
 			return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", errNothingToForce, id)
@@ -115,10 +112,22 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 		running[id] = table
 	}
 
+	if alive := running.majority(); alive != nil {
+		return errMajorityRunning(alive)
+	}
+	return nil
+}
+
+// memberViews contains the table of each running member, by member ID.
+type memberViews map[uint64]*membership.Table
+
+// majority returns the running voters if they are a majority, and otherwise nil. Any table may be outdated, so a
+// majority in one of them is enough.
+func (running memberViews) majority() []uint64 {
 	for _, view := range running {
 		alive := slices.DeleteFunc(view.Voters(), func(voter uint64) bool { return running[voter] == nil })
 		if len(alive) > len(view.Voters())/2 {
-			return errMajorityRunning(alive)
+			return alive
 		}
 	}
 	return nil
@@ -129,9 +138,16 @@ func errMajorityRunning(ids []uint64) error {
 		"to force a new cluster anyway, stop the others first", storage.ErrRefused, ids)
 }
 
-// runningMembers queries the members of table, and the members that they know of. It returns their tables by member ID.
-func runningMembers(ctx context.Context, call transport.PeerClient, table *membership.Table) map[uint64]*membership.Table {
-	running := map[uint64]*membership.Table{}
+// runningMembers queries the members of table, and the members that they know of. It uses the certificate in the data
+// directory dir.
+func runningMembers(ctx context.Context, dir string, table *membership.Table, log *zap.Logger) (memberViews, error) {
+	self, err := identity.Stored(dir, log)
+	if err != nil {
+		return nil, err
+	}
+	call := transport.PeerClient{Identity: self, Plain: true}
+
+	running := memberViews{}
 	asked := map[string]bool{}
 	for known := table.Members; len(known) > 0; {
 		var urls []string
@@ -150,5 +166,5 @@ func runningMembers(ctx context.Context, call transport.PeerClient, table *membe
 			}
 		}
 	}
-	return running
+	return running, nil
 }

@@ -2,12 +2,14 @@ package join
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/storage"
+	"pontoon/internal/testing/disktest"
 )
 
 // A new cluster can be forced only if the voters that respond and have their data are not a majority.
@@ -32,7 +34,7 @@ func TestForceNewClusterNeedsLostMajority(t *testing.T) {
 			if x.retired {
 				c.retire()
 			}
-			got, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, false, zap.NewNop())
+			got, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
 			if (err == nil) != x.want || errors.Is(err, storage.ErrRefused) == x.want {
 				t.Fatal(err)
 			}
@@ -52,13 +54,10 @@ func TestForceNewClusterCountsSuccessors(t *testing.T) {
 	c.retire()
 	old, _ := c.table().Get(2)
 	c.set(func() { must(t, c.applyLocked(c.mu.table.Replacement(old, 7))) })
-	force := func() error {
-		_, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, true, zap.NewNop())
-		return err
-	}
-	must(t, force()) // the successor does not vote yet
+	_, err := ForceNewCluster(t.Context(), disktest.Copy(t, c.cfg.DataDir), 0, zap.NewNop())
+	must(t, err) // the successor does not vote yet
 	c.apply(membership.OpPromote, membership.Member{ID: 4})
-	if err := force(); !errors.Is(err, storage.ErrRefused) {
+	if _, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, zap.NewNop()); !errors.Is(err, storage.ErrRefused) {
 		t.Error(err)
 	}
 }
@@ -68,7 +67,19 @@ func TestForceNewClusterUsesNewerTables(t *testing.T) {
 	c := newFakeCluster(t, 3)
 	c.restoreImage(membership.Member{ID: 2, PeerURLs: []string{c.servers[0].URL}, Learner: true})
 	c.retire()
-	if _, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, true, zap.NewNop()); !errors.Is(err, storage.ErrRefused) {
+	if _, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, zap.NewNop()); !errors.Is(err, storage.ErrRefused) {
 		t.Error(err)
 	}
+}
+
+// Unlike ForceNewCluster, ReadStopped accepts a cluster that would be available if this member were started.
+func TestReadStoppedNeedsStoppedMajority(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	_, err := ReadStopped(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
+	if err == nil || !strings.Contains(err.Error(), "stop all members") {
+		t.Errorf("while a majority is running: %v", err)
+	}
+	c.servers[0].Close()
+	_, err = ReadStopped(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
+	must(t, err)
 }

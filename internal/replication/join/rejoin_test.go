@@ -296,7 +296,7 @@ func TestRejoinNeedsThreeVoters(t *testing.T) {
 		c := newFakeCluster(t, x.members, x.learners...)
 		c.damage()
 		c.fails(refusal, "starts is damaged", "pontoon recover")
-		_, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, false, zap.NewNop())
+		_, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
 		must(t, err)
 		_, err = c.start()
 		must(t, err)

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 )
 
 const (
@@ -61,3 +63,23 @@ func hasLessThan(f *os.File, n int64) bool {
 
 // syncAll syncs all file systems.
 func syncAll() { syscall.Sync() }
+
+// tryLockShared locks an existing file against tryLockExclusive, and needs only the permission to read it. It takes
+// both kinds of lock, because fileutil chooses one of them at run time.
+func tryLockShared(path string) (*fileutil.LockedFile, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	err = syscall.FcntlFlock(f.Fd(), syscall.F_SETLK, &syscall.Flock_t{Type: syscall.F_RDLCK})
+	if err == nil {
+		err = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
+	}
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		err = fileutil.ErrLocked
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return &fileutil.LockedFile{File: f}, nil
+}

@@ -3,6 +3,8 @@ package storage
 import (
 	"errors"
 	"os"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 )
 
 // Members do not run on Windows, but the client commands need the rest of this package.
@@ -14,3 +16,5 @@ func (*Store) Contains(string) bool { return false }
 func hasLessThan(*os.File, int64) bool { return false }
 
 func syncAll() {}
+
+func tryLockShared(string) (*fileutil.LockedFile, error) { return nil, errors.ErrUnsupported }

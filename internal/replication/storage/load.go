@@ -31,9 +31,19 @@ func (l *Loaded) Table() *membership.Table { return l.TableAt(l.Hard.GetCommit()
 
 // TableAt returns the member table after the entries up to index last, whether committed or not.
 func (l *Loaded) TableAt(last uint64) *membership.Table {
+	for _, change := range slices.Backward(l.Changes()) {
+		if change.Index <= last {
+			return change.Table
+		}
+	}
+	return l.Snap.Members
+}
+
+// Changes returns the valid membership changes in the log, whether committed or not.
+func (l *Loaded) Changes() (changes []membership.Applied) {
 	table := l.Snap.Members
 	for _, e := range l.Entries {
-		if e.GetIndex() > last || e.GetType() != raftpb.EntryConfChangeV2 {
+		if e.GetType() != raftpb.EntryConfChangeV2 {
 			continue
 		}
 		var cc raftpb.ConfChangeV2
@@ -46,9 +56,10 @@ func (l *Loaded) TableAt(last uint64) *membership.Table {
 		}
 		if next, err := table.Apply(change); err == nil {
 			table = next
+			changes = append(changes, membership.Applied{Index: e.GetIndex(), Change: change, Table: table})
 		}
 	}
-	return table
+	return changes
 }
 
 // SeenIncarnation returns the latest incarnation of this member that its data and log contain.

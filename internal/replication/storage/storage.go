@@ -92,7 +92,7 @@ func Open(dir string, id uint64, log *zap.Logger) (*Store, error) {
 	if err := makeDir(filepath.Join(dir, "snap")); err != nil {
 		return nil, dataDirError(dir, err)
 	}
-	lock, err := lockDir(dir)
+	lock, err := lockDir(dir, tryLockExclusive)
 	if err != nil {
 		return nil, err
 	}
@@ -104,12 +104,16 @@ func Open(dir string, id uint64, log *zap.Logger) (*Store, error) {
 	return s, nil
 }
 
-// lockDir locks a data directory, and waits briefly if another process holds the lock.
-func lockDir(dir string) (*fileutil.LockedFile, error) {
+func tryLockExclusive(path string) (*fileutil.LockedFile, error) {
+	return fileutil.TryLockFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+}
+
+// lockDir locks a data directory with tryLock, and waits briefly if another process holds the lock.
+func lockDir(dir string, tryLock func(path string) (*fileutil.LockedFile, error)) (*fileutil.LockedFile, error) {
 	path := filepath.Join(dir, "LOCK")
 	deadline := time.Now().Add(3 * time.Second)
 	for {
-		lock, err := fileutil.TryLockFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+		lock, err := tryLock(path)
 		if err == nil {
 			return lock, nil
 		}

@@ -1,0 +1,154 @@
+package cli
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/storage"
+)
+
+// exportForEtcd writes the data of a stopped member to a new file, in the format of etcd's snapshots. The entire log
+// counts, because a member learns only afterward that an entry was committed.
+func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
+	if name == "" || name == "-" {
+		return errors.New("--etcd-snapshot needs the name of a file")
+	}
+	if err := checkAbsent(name); err != nil { // before the work, which can take minutes
+		return err
+	}
+	m, err := join.ReadStopped(c.Context(), dir, id, warningLog(c))
+	if err != nil {
+		return err
+	}
+	if err := applyLog(c, m); err != nil {
+		return err
+	}
+
+	file, err := etcdsnap.New(m.State, false, c.Context().Err)
+	if err != nil {
+		return err
+	}
+	if err := writeNewFile(name, file.Write); err != nil {
+		return fmt.Errorf("could not write %s: %w", name, err)
+	}
+
+	_, err = fmt.Fprintf(c.OutOrStdout(), "%s\nWrote %s at revision %d to %s. The data directory was not changed.\n%s",
+		describeLog(m), english.Plural(m.State.Len(), "key", ""), m.State.Revision(), name,
+		etcdRestoreAdvice(name, m.LostData || file.LacksLastChanges()))
+	for _, warning := range etcdAuthWarnings(m.State) {
+		c.PrintErrln("warning:", warning)
+	}
+	return err
+}
+
+// applyLog applies the log to m.State. It fails if the checksums in the log show that the result is wrong.
+func applyLog(c *cobra.Command, m *join.StoppedMember) error {
+	status, err := fsm.Replay(m.Loaded)
+	switch {
+	case err != nil:
+		return err
+	case status == consistency.Diverged:
+		return errors.New("this member's data differs from the majority's; export the newest log among the other members")
+	case status == consistency.Suspect:
+		c.PrintErrln("warning: this member's data may be wrong: another member's differs, and no majority confirmed either")
+	}
+	return nil
+}
+
+// etcdRestoreAdvice says how to restore the snapshot. mustRelist means that watches cannot safely resume in etcd.
+func etcdRestoreAdvice(name string, mustRelist bool) string {
+	const bump = "--bump-revision 1000000000 --mark-compacted"
+	text := fmt.Sprintf(`Copy this file to every member, move the member's data directory away, and run with its settings:
+
+  etcdutl snapshot restore %s --data-dir DIR --name NAME \
+    --initial-advertise-peer-urls URL --initial-cluster NAME=URL,...`, name)
+	if mustRelist {
+		return text + " \\\n    " + bump + "\n\nWithout the last two flags, clients could silently miss changes.\n"
+	}
+	return text + "\n\nIf you could not compare a majority of the logs, add " + bump + ".\n"
+}
+
+// etcdAuthWarnings says how access to an etcd that starts from a snapshot of s differs from access to Pontoon.
+func etcdAuthWarnings(s *kv.State) []string {
+	var omitted, noPassword []string
+	for _, t := range s.Tokens() {
+		if !etcdsnap.Includes(&t) {
+			omitted = append(omitted, t.Name)
+		} else if t.Bcrypt == "" {
+			noPassword = append(noPassword, t.Name)
+		}
+	}
+
+	warnings := []string{"tokens are not exported, only users and roles"}
+	if len(omitted) > 0 {
+		warnings[0] += "; these will not work in etcd: " + strings.Join(omitted, ", ")
+	}
+	if !s.NeedsToken() { // the data directory does not show whether the member's flags required credentials
+		return append(warnings, "etcd will start with authentication disabled; if Pontoon required credentials "+
+			"because of its own flags, such as --secret-file, run etcdctl auth enable before others can reach etcd")
+	}
+	if len(noPassword) > 0 {
+		warnings = append(warnings, "these users have no password, so they need a client certificate in etcd: "+
+			strings.Join(noPassword, ", "))
+	}
+	if !etcdsnap.HasRoot(s) {
+		warnings = append(warnings, "nobody could administer the restored etcd: it will require authentication, "+
+			"but has no user root with the role root; start Pontoon, add that user with etcdctl, and export again")
+	}
+	return warnings
+}
+
+// checkAbsent returns an error unless name is known not to exist.
+func checkAbsent(name string) error {
+	_, err := os.Lstat(name)
+	if err == nil {
+		return fmt.Errorf("%s already exists; choose another name", name)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// writeNewFile creates a file that only this user can read. The file gets its name once it is complete and on disk,
+// unless that name exists.
+func writeNewFile(name string, write func(io.Writer) error) error {
+	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".part-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	defer f.Close() // Sync reports write errors
+
+	buffered := bufio.NewWriterSize(f, 256<<10)
+	if err := write(buffered); err != nil {
+		return err
+	}
+	if err := errors.Join(buffered.Flush(), f.Sync()); err != nil {
+		return err
+	}
+
+	if os.Link(f.Name(), name) != nil { // the name exists, or the file system has no hard links
+		if err := checkAbsent(name); err != nil {
+			return err
+		}
+		if err := os.Rename(f.Name(), name); err != nil {
+			return err
+		}
+	}
+	return storage.SyncName(name)
+}

@@ -1,0 +1,238 @@
+//go:build unix
+
+package cli
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/storage"
+	"pontoon/internal/testing/disktest"
+)
+
+// memberFiles is the data directory of member 1, in etcd's layout. No entry in its log is known to be committed.
+type memberFiles struct {
+	*testing.T
+	dir, export string
+	disk        *storage.Store
+	term, last  uint64
+}
+
+func newMemberFiles(t *testing.T, voters uint64, data *kv.State) *memberFiles {
+	disktest.SmallSegments(t, 1<<16)
+	m := &memberFiles{T: t, dir: t.TempDir(), export: filepath.Join(t.TempDir(), "etcd.db"), term: 1, last: 1}
+	var peers []membership.ClusterEntry
+	for id := uint64(1); id <= voters; id++ {
+		peers = append(peers, membership.ClusterEntry{ID: id, URL: fmt.Sprint("http://127.0.0.1:", id)})
+	}
+	m.must(os.MkdirAll(filepath.Join(m.dir, "member", "snap"), 0o700))
+	var err error
+	m.disk, err = storage.Open(filepath.Join(m.dir, "member", "pontoon"), 1, zap.NewNop())
+	m.must(err)
+	m.must(m.disk.Bootstrap(1, membership.New("x", peers, nil), data))
+	_, err = m.disk.Load()
+	m.must(err)
+	return m
+}
+
+func (m *memberFiles) must(err error) {
+	m.Helper()
+	if err != nil {
+		m.Fatal(err)
+	}
+}
+
+func (m *memberFiles) add(kind raftpb.EntryType, data []byte) {
+	m.last++
+	e := &raftpb.Entry{Type: &kind, Term: new(m.term), Index: new(m.last), Data: data}
+	m.must(m.disk.Save(&raftpb.HardState{Term: new(m.term), Commit: new(uint64(1))}, []*raftpb.Entry{e}))
+}
+
+// propose adds a batch of member 3.
+func (m *memberFiles) propose(seq uint64, c kv.Command) {
+	m.add(raftpb.EntryNormal, kv.AppendBatch(nil, 3, 1, seq, kv.AppendCommand(nil, &c)))
+}
+
+func (m *memberFiles) remove(id uint64) {
+	cc, err := membership.EncodeChange(membership.TableChange{
+		Version: membership.ChangeVersion,
+		Op:      membership.OpRemove,
+		Member:  membership.Member{ID: id},
+	})
+	m.must(err)
+	data, err := proto.Marshal(cc)
+	m.must(err)
+	m.add(raftpb.EntryConfChangeV2, data)
+}
+
+// dispute adds checksums of other members that differ from this member's.
+func (m *memberFiles) dispute(members ...uint64) {
+	for range 3 {
+		m.add(raftpb.EntryNormal, kv.AppendChecksum(nil, kv.Checksum{Member: 2, Checkpoint: true, Index: m.last, Sum: 7}))
+	}
+	compared := m.last - 1
+	for _, id := range members {
+		m.add(raftpb.EntryNormal, kv.AppendChecksum(nil, kv.Checksum{Member: id, Index: compared, Sum: 7}))
+	}
+}
+
+func (m *memberFiles) create(name string) {
+	m.must(os.WriteFile(filepath.Join(m.disk.Dir, name), []byte("content of "+name), 0o600))
+}
+
+// tree describes all files and directories.
+func (m *memberFiles) tree() (lines []string) {
+	m.must(filepath.Walk(m.dir, func(path string, info fs.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+		content, _ := os.ReadFile(path) // a directory has none
+		lines = append(lines, fmt.Sprintf("%s %v %x\n", path, info.ModTime(), sha256.Sum256(content)))
+		return nil
+	}))
+	return lines
+}
+
+// run stops the member and runs pontoon recover, which must not change the directory.
+func (m *memberFiles) run(flag string, wantCode int, want ...string) (output string) {
+	m.Helper()
+	m.must(m.disk.Close())
+	before := m.tree()
+	code, stdout, stderr := runCommand(m.T, "recover", "--data-dir", m.dir, flag)
+	output = stdout + stderr
+	if code != wantCode || slices.ContainsFunc(want, func(s string) bool { return !strings.Contains(output, s) }) {
+		m.Fatalf("exit code %d, want %d and %q:\n%s", code, wantCode, want, output)
+	}
+	if after := m.tree(); !slices.Equal(before, after) {
+		m.Fatalf("the directory has changed from\n%s\nto\n%s", before, after)
+	}
+	return output
+}
+
+func TestEtcdExportAppliesWholeLog(t *testing.T) {
+	m := newMemberFiles(t, 4, kv.NewClusterState())
+	m.propose(1, kv.Command{Op: kv.OpPut, Key: "first"})
+	m.propose(2, kv.Command{Op: kv.OpPut, Key: "overwritten by the next leader"})
+	m.term++
+	m.last--
+	m.propose(1, kv.Command{Op: kv.OpPut, Key: "first"}) // a duplicate
+	m.propose(3, kv.Command{Op: kv.OpPut, Key: "second"})
+	m.remove(3)
+	m.propose(4, kv.Command{Op: kv.OpPut, Key: "from a removed member"})
+
+	want := []string{"last term 2, last index 6", ": 1, 2, 4.", "at least 2 of 3", "stop all members"}
+	m.run("--dry-run", 0, want...)
+	m.run("--etcd-snapshot="+m.export, 0, append(want, "2 keys at revision 3", "If you could not compare")...)
+	s, err := etcdsnap.Read(m.export, etcdsnap.Limits{})
+	m.must(err)
+	if e, _ := s.Get("second"); e.ModRevision != 3 || s.Len() != 2 {
+		t.Errorf("%d keys, including %+v", s.Len(), e)
+	}
+	m.run("--etcd-snapshot="+m.export, 1, "already exists")
+	m.run("--etcd-snapshot=", 1, "name of a file")
+	m.run("--etcd-snapshot=-", 1, "name of a file")
+}
+
+// The files that a start would delete, repair or rewrite stay as they are.
+func TestEtcdExportAfterCrash(t *testing.T) {
+	m := newMemberFiles(t, 1, kv.NewClusterState())
+	m.propose(1, kv.Command{Op: kv.OpPut, Key: "complete"})
+	mark, err := os.ReadFile(filepath.Join(m.disk.Dir, "synced"))
+	m.must(err)
+	m.propose(2, kv.Command{Op: kv.OpPut, Key: "torn", Value: make([]byte, 2000)})
+	m.must(m.disk.Close())
+	m.must(os.WriteFile(filepath.Join(m.disk.Dir, "synced"), mark, 0o600))
+	m.must(os.Truncate(disktest.Segments(t, m.disk.Dir)[0], 1024))
+	m.create("snap/tmp1")
+	m.create("snap/0000000000000009.snap.db")
+
+	cfg := config.Default()
+	cfg.DataDir = m.disk.Dir
+	cfg.SecretFile = filepath.Join(t.TempDir(), "secret")
+	_, clusterSecret, _ := runCommand(t, "secret")
+	m.must(os.WriteFile(cfg.SecretFile, []byte(clusterSecret), 0o600))
+	_, _, err = identity.OfMember(&cfg, zap.NewNop())
+	m.must(err)
+
+	if output := m.run("--dry-run", 0, "last index 2"); strings.Contains(output, "lost data") {
+		t.Error(output)
+	}
+	m.run("--etcd-snapshot="+m.export, 0, "1 key at revision 2")
+}
+
+func TestEtcdExportAdvice(t *testing.T) {
+	addToken := func(m *memberFiles) { m.propose(1, kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "app"}}) }
+	for _, tt := range []struct {
+		name    string
+		prepare func(*memberFiles)
+		code    int
+		want    string
+	}{
+		{"open", func(*memberFiles) {}, 0, "authentication disabled"},
+		{"token", addToken, 0, "will not work in etcd: app"},
+		{"no root", addToken, 0, "nobody could administer"},
+		{"no password", func(m *memberFiles) {
+			m.propose(1, kv.Command{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.AddUser, User: kv.Root, Require: true}})
+		}, 0, "client certificate in etcd: root"},
+		{"no history", func(m *memberFiles) { m.propose(1, kv.Skip(1000)) }, 0, "Without the last two flags"},
+		{"damaged", func(m *memberFiles) { m.create("starts") }, 0, "Without the last two flags"},
+		{"retired", func(m *memberFiles) { m.create("retired") }, 0, "has lost data, so it does not count"},
+		{"being removed", func(m *memberFiles) { m.remove(1) }, 0, "not a voter, so it does not count"},
+		{"removed", func(m *memberFiles) { m.create("removed") }, 1, "content of removed"},
+		{"suspect", func(m *memberFiles) { m.dispute(2) }, 0, "data may be wrong"},
+		{"diverged", func(m *memberFiles) { m.dispute(2, 3) }, 1, "differs from the majority"},
+		{"interrupted", func(m *memberFiles) { m.create("alone") }, 1, "a crash has interrupted"},
+		{"etcd is unlocked", func(m *memberFiles) { m.create("../snap/db") }, 1, "both etcd and Pontoon"},
+		{"not swapped", func(m *memberFiles) {
+			m.must(os.Remove(filepath.Join(m.disk.Dir, "starts")))
+		}, 1, "only etcd's data"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			m := newMemberFiles(t, 3, kv.NewClusterState())
+			tt.prepare(m)
+			m.run("--etcd-snapshot="+m.export, tt.code, tt.want)
+		})
+	}
+	newMemberFiles(t, 3, nil).run("--dry-run", 1, "has not received any data")
+}
+
+func TestWriteNewFile(t *testing.T) {
+	dir := t.TempDir()
+	name := filepath.Join(dir, "file")
+	if err := writeNewFile(name, func(io.Writer) error { return io.ErrShortWrite }); !errors.Is(err, io.ErrShortWrite) {
+		t.Errorf("after a failed write: %v", err)
+	}
+
+	for i, content := range []string{"old", "new and longer"} {
+		err := writeNewFile(name, func(w io.Writer) error {
+			_, err := io.WriteString(w, content)
+			return err
+		})
+		if (err == nil) != (i == 0) {
+			t.Errorf("writing %q: %v", content, err)
+		}
+	}
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
+		t.Errorf("%v, %v; want no temporary files", files, err)
+	}
+	if info, err := os.Stat(name); err != nil || info.Mode() != 0o600 || info.Size() != 3 {
+		t.Errorf("%+v, %v", info, err)
+	}
+}

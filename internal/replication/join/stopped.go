@@ -1,0 +1,76 @@
+package join
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/etcdswap"
+	"pontoon/internal/replication/storage"
+)
+
+// StoppedMember is the content of a stopped member's data directory.
+type StoppedMember struct {
+	*storage.Loaded
+	Members  *membership.Table // at the end of the log
+	LostData bool              // the log may lack entries that the member has acknowledged
+}
+
+// ReadStopped reads a stopped member's data, and changes nothing. dataDir is the value of its --data-dir, and id is as
+// for ForceNewCluster. ReadStopped fails while a majority is running, because the result would be outdated at once.
+func ReadStopped(ctx context.Context, dataDir string, id uint64, log *zap.Logger) (*StoppedMember, error) {
+	if err := checkSwapped(dataDir); err != nil {
+		return nil, err
+	}
+	dir := config.LocateData(dataDir)
+	if _, err := os.Stat(filepath.Join(dir, "LOCK")); err != nil {
+		return nil, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
+	}
+	loaded, lostData, err := storage.Inspect(dir, currentID(dir, id), log)
+	if errors.Is(err, storage.ErrNoData) {
+		return nil, fmt.Errorf("%s: %w; %s", dir, err, noDataHint)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	table := loaded.TableAt(math.MaxUint64)
+	if err := CheckLevel(membership.Level, table); err != nil {
+		return nil, err
+	}
+	running, err := runningMembers(ctx, dir, table, log)
+	if err != nil { // an expired certificate must not make the data unreadable
+		log.Warn("could not check that the other members are stopped", zap.Error(err))
+	}
+	if alive := running.majority(); alive != nil {
+		return nil, fmt.Errorf("members %v form a majority and are still accepting writes; stop all members first", alive)
+	}
+	return &StoppedMember{Loaded: loaded, Members: table, LostData: lostData}, nil
+}
+
+const noDataHint = "use another member; if no member has Pontoon's data because a swap did not complete, " +
+	"continue with etcd's own files, as docs/move-from-etcd.md describes"
+
+// checkSwapped returns an error if dataDir belongs to etcd, unless Pontoon's data has superseded etcd's.
+func checkSwapped(dataDir string) error {
+	etcdDir := filepath.Join(dataDir, "member")
+	_, err := os.Stat(filepath.Join(etcdDir, "snap"))
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case config.LocateData(dataDir) == dataDir:
+		return fmt.Errorf("%s contains only etcd's data; %s", dataDir, noDataHint)
+	}
+	_, err = etcdswap.Dir(etcdDir).Pending(true) // fails if etcd may have run since
+	return err
+}
