@@ -35,7 +35,10 @@ func TestSwapKubeadm(t *testing.T) {
 	// kubeadm's API server uses only the member on its own machine. That member is swapped second, so that it is never
 	// in the minority.
 	programs["etcd"] = pontoon
-	created := first.writeAndWatch(machines[1].swapEtcd, first.swapEtcd, machines[2].swapEtcd)
+	created := first.writeAndWatch(machines[1].swapEtcd, first.swapEtcd, func() {
+		machines[2].pods["etcd"].Wait() // the last etcd member exits once Pontoon has taken over
+		machines[2].swapEtcd()
+	})
 	if !first.pods["kube-apiserver"].Running() {
 		t.Fatal("the API server has exited")
 	}

@@ -93,12 +93,14 @@ func (c *cluster) tool(name string) string {
 	return strings.TrimSpace(string(path))
 }
 
-// run runs a command that must succeed.
-func (c *cluster) run(program string, args ...string) {
+// run runs a command that must succeed, and returns its output.
+func (c *cluster) run(program string, args ...string) string {
 	c.Helper()
-	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
+	out, err := exec.Command(program, args...).CombinedOutput()
+	if err != nil {
 		c.Fatalf("%s %q: %v\n%s", program, args, err, out)
 	}
+	return string(out)
 }
 
 // usePeerTLS must be called before the first member is created. All members share a certificate, which is its own CA.
@@ -196,6 +198,27 @@ func (c *cluster) describe() string {
 	return strings.Join(all, ",")
 }
 
+func (c *cluster) endpoints() (urls []string) {
+	for _, m := range c.members {
+		urls = append(urls, m.clientURL)
+	}
+	return urls
+}
+
+// placeLeader exchanges two entries of c.members, so that the leader is at a position, counted from 1.
+func (c *cluster) placeLeader(position int) {
+	c.Helper()
+	if position < 1 || position > len(c.members) {
+		c.Fatalf("the leader's position must be between 1 and %d, not %d", len(c.members), position)
+	}
+	var leader int
+	poll.Until(c, "a leader", func() bool {
+		leader = slices.IndexFunc(c.members, (*member).isLeader)
+		return leader >= 0
+	})
+	c.members[leader], c.members[position-1] = c.members[position-1], c.members[leader]
+}
+
 // addLearner adds a learner through the first member, and starts it with a binary.
 func (c *cluster) addLearner(binary string) *member {
 	c.Helper()
@@ -289,14 +312,18 @@ func (m *member) identity() []string {
 	}
 }
 
-// launch starts a binary with the member's flags, and does not wait.
-func (m *member) launch(binary string, flags ...string) {
-	m.cluster.Helper()
-	args := slices.Concat(m.identity(), m.cluster.flags, flags, []string{
+// args returns all of the member's flags.
+func (m *member) args() []string {
+	return slices.Concat(m.identity(), m.cluster.flags, []string{
 		"--initial-cluster-state=" + m.initialState, "--listen-peer-urls=" + m.peerURL,
 		"--listen-client-urls=" + m.clientURL, "--advertise-client-urls=" + m.clientURL,
 	})
-	m.Process = pontoontest.Run(m.cluster.T, exec.Command(binary, args...))
+}
+
+// launch starts a binary with the member's flags, and does not wait.
+func (m *member) launch(binary string, flags ...string) {
+	m.cluster.Helper()
+	m.Process = pontoontest.Run(m.cluster.T, exec.Command(binary, append(m.args(), flags...)...))
 }
 
 // stop is like Process.Stop, but accepts any exit code, because etcd ends by sending the signal to itself again.
@@ -309,6 +336,20 @@ func (m *member) stop() {
 func (m *member) swap() {
 	m.stop()
 	m.launch(m.cluster.pontoon)
+}
+
+// wasToldToExit reports whether etcd has logged the response with which Pontoon makes it exit.
+func (m *member) wasToldToExit() bool {
+	return strings.Contains(m.Stderr(), "the member has been permanently removed from the cluster")
+}
+
+// waitForEtcdExit waits until etcd has exited because Pontoon has taken over.
+func (m *member) waitForEtcdExit() {
+	m.cluster.Helper()
+	code := m.Wait()
+	if !m.wasToldToExit() {
+		m.cluster.Fatalf("%s has exited with code %d, but not because Pontoon has taken over", m.name, code)
+	}
 }
 
 // waitFor waits until ok returns true. The test fails if the member exits.
@@ -328,6 +369,13 @@ func (m *member) waitForLog(text string) {
 }
 
 func (m *member) ready() bool { return get(m.clientURL+"/readyz") != "" }
+
+func (m *member) isLeader() bool {
+	ctx, cancel := context.WithTimeout(m.cluster.Context(), time.Second)
+	defer cancel()
+	status, err := m.client.Status(ctx, m.clientURL)
+	return err == nil && status.Leader == status.Header.MemberId
+}
 
 func (m *member) waitReady() {
 	m.cluster.Helper()

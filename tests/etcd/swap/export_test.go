@@ -1,15 +1,15 @@
 package swap
 
 import (
-	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
@@ -44,17 +44,13 @@ func TestExportWithLaggingMember(t *testing.T) {
 	lagging.Kill()
 	w.waitForProgress()
 	killAll(slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == lagging })...)
-	if slices.Compare(lagging.dryRunPosition(), followers[1].dryRunPosition()) >= 0 {
+	if compareLogs(lagging, followers[1]) >= 0 {
 		t.Fatal("the dry run does not show that the member is lagging")
 	}
 
 	file := filepath.Join(t.TempDir(), "pontoon.db")
 	c.run(pontoontest.Binary(t), "recover", "--data-dir", followers[1].dir, "--etcd-snapshot", file)
-	for _, m := range c.members {
-		harness.Must(t, os.RemoveAll(m.dir))
-		c.run(c.etcdutl, append([]string{"snapshot", "restore", file}, m.identity()...)...)
-	}
-	start(c.etcd, c.members...)
+	c.restoreEtcd(file, c.members...)
 	w.finish(c.members...)
 
 	checkWatch(t, watch, leased.Header.Revision, len(lagging.revisions()))
@@ -73,13 +69,32 @@ func TestExportWithLaggingMember(t *testing.T) {
 func (m *member) dryRunPosition() (position []int) {
 	c := m.cluster
 	c.Helper()
-	out, err := exec.Command(pontoontest.Binary(c.T), "recover", "--data-dir", m.dir, "--dry-run").CombinedOutput()
-	c.Logf("%s", out)
-	harness.Must(c, err)
-	for _, digits := range harness.Submatches(`last (?:term|index) (\d+)`, string(out)) {
+	out := c.run(pontoontest.Binary(c.T), "recover", "--data-dir", m.dir, "--dry-run")
+	for _, digits := range harness.Submatches(`last (?:term|index) (\d+)`, out) {
 		n, err := strconv.Atoi(digits)
 		harness.Must(c, err)
 		position = append(position, n)
 	}
 	return position
+}
+
+// checkWatch checks that a watch returns the n revisions that follow a revision, in order.
+func checkWatch(t *testing.T, watch clientv3.WatchChan, after int64, n int) {
+	t.Helper()
+	for last := after + int64(n); after < last; {
+		select {
+		case resp, open := <-watch:
+			if !open || resp.Err() != nil {
+				t.Fatalf("the watch has ended after revision %d: %v", after, resp.Err())
+			}
+			for _, e := range resp.Events {
+				if e.Kv.ModRevision != after+1 {
+					t.Fatalf("the watch returned revision %d after %d", e.Kv.ModRevision, after)
+				}
+				after++
+			}
+		case <-time.After(poll.Timeout):
+			t.Fatalf("the watch returned nothing after revision %d", after)
+		}
+	}
 }

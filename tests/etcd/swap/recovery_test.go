@@ -85,9 +85,7 @@ func TestRollingRestore(t *testing.T) {
 
 	for range 2 {
 		want := first.revisions()
-		file := filepath.Join(t.TempDir(), "snapshot.db")
-		_, err := snapshot.NewV3(zap.NewNop()).Save(t.Context(), first.clientConfig("", ""), file)
-		harness.Must(t, err)
+		file := first.saveSnapshot()
 
 		discarded := c.write()
 		first.restore(file)
@@ -112,10 +110,35 @@ func TestRollingRestore(t *testing.T) {
 
 // restore stops Pontoon, replaces the data directory with a snapshot, and starts Pontoon again. It does not wait.
 func (m *member) restore(file string) {
+	m.cluster.Helper()
+	m.Stop()
+	m.replaceData(file)
+	m.launch(m.cluster.pontoon)
+}
+
+// restoreEtcd starts stopped members with etcd and a snapshot, and waits until they are ready.
+func (c *cluster) restoreEtcd(file string, members ...*member) {
+	c.Helper()
+	for _, m := range members {
+		m.replaceData(file)
+	}
+	start(c.etcd, members...)
+}
+
+// replaceData replaces the data directory of a stopped member with a snapshot.
+func (m *member) replaceData(file string) {
 	c := m.cluster
 	c.Helper()
-	m.Stop()
 	harness.Must(c, os.RemoveAll(m.dir))
 	c.run(c.etcdutl, append([]string{"snapshot", "restore", file}, m.identity()...)...)
-	m.launch(c.pontoon)
+}
+
+// saveSnapshot does what etcdctl snapshot save does.
+func (m *member) saveSnapshot() (file string) {
+	c := m.cluster
+	c.Helper()
+	file = filepath.Join(c.TempDir(), "snapshot.db")
+	_, err := snapshot.NewV3(zap.NewNop()).Save(c.Context(), m.clientConfig("", ""), file)
+	harness.Must(c, err)
+	return file
 }

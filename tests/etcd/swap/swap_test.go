@@ -34,11 +34,14 @@ func (w *writers) swapMinority(m *member) {
 func (w *writers) swapAll() {
 	w.Helper()
 	w.swapMinority(w.members[0])
-	for _, m := range w.members[1:3] {
-		m.swap()
-		m.waitReady()
-		w.waitForProgress()
-	}
+
+	w.members[1].stop()
+	start(w.pontoon, w.members[1])
+	w.waitForProgress()
+
+	w.members[2].waitForEtcdExit()
+	start(w.pontoon, w.members[2])
+	w.waitForProgress()
 }
 
 func (c *cluster) checkRoster(want []string) {
@@ -48,8 +51,8 @@ func (c *cluster) checkRoster(want []string) {
 	}
 }
 
-// The learner is swapped first, and must not count toward a majority. Members keep their IDs, a lease keeps its key,
-// and a watch continues.
+// The learner is swapped first, and must not count toward a majority. Members keep their IDs, and a lease keeps its
+// key.
 func TestRollingSwap(t *testing.T) {
 	c := newCluster(t)
 	c.usePeerTLS()
@@ -59,9 +62,8 @@ func TestRollingSwap(t *testing.T) {
 	client := c.members[1].client
 	lease, err := client.Grant(t.Context(), 600)
 	harness.Must(t, err)
-	leased, err := client.Put(t.Context(), "leased", "", clientv3.WithLease(lease.ID))
+	_, err = client.Put(t.Context(), "leased", "", clientv3.WithLease(lease.ID))
 	harness.Must(t, err)
-	watch := client.Watch(t.Context(), writePrefix, clientv3.WithPrefix())
 
 	w := c.write()
 	w.swapMinority(learner)
@@ -72,31 +74,9 @@ func TestRollingSwap(t *testing.T) {
 	w.finish(c.members...)
 	w.logPause()
 
-	checkWatch(t, watch, leased.Header.Revision, len(c.members[1].revisions()))
 	ttl, err := client.TimeToLive(t.Context(), lease.ID, clientv3.WithAttachedKeys())
 	if err != nil || ttl.GrantedTTL != lease.TTL || len(ttl.Keys) != 1 {
 		t.Errorf("the lease is %+v, %v; want a TTL of %d and one key", ttl, err, lease.TTL)
-	}
-}
-
-// checkWatch checks that a watch returns the n revisions that follow a revision, in order.
-func checkWatch(t *testing.T, watch clientv3.WatchChan, after int64, n int) {
-	t.Helper()
-	for last := after + int64(n); after < last; {
-		select {
-		case resp, open := <-watch:
-			if !open || resp.Err() != nil {
-				t.Fatalf("the watch has ended after revision %d: %v", after, resp.Err())
-			}
-			for _, e := range resp.Events {
-				if e.Kv.ModRevision != after+1 {
-					t.Fatalf("the watch returned revision %d after %d", e.Kv.ModRevision, after)
-				}
-				after++
-			}
-		case <-time.After(poll.Timeout):
-			t.Fatalf("the watch returned nothing after revision %d", after)
-		}
 	}
 }
 
@@ -132,8 +112,8 @@ func TestAllKilled(t *testing.T) {
 	}
 }
 
-// Two of three voters are enough, even if one of them is outdated. The dead voter accepts no writes if it returns with
-// etcd, and can be swapped later.
+// Two of three voters are enough, even if one of them is outdated. The dead voter exits if it returns with etcd, and
+// can be swapped later.
 func TestDeadVoter(t *testing.T) {
 	c := startEtcd(t)
 	outdated, current, dead := c.members[0], c.members[1], c.members[2]
@@ -148,15 +128,12 @@ func TestDeadVoter(t *testing.T) {
 	w.waitForProgress()
 	w.check(outdated, current)
 
-	if !dead.tryEtcd() {
-		t.Fatal("etcd does not start on a member that has not been swapped")
-	}
-	current.waitForLog("a member still runs etcd, and was told to exit")
+	dead.launch(c.etcd)
+	dead.waitForEtcdExit()
+	poll.Until(t, "a log message about the etcd member", func() bool { // it may have reached only one of the two
+		return strings.Contains(outdated.Stderr()+current.Stderr(), "a member still runs etcd, and was told to exit")
+	})
 	w.waitForProgress()
-	if dead.ready() {
-		t.Fatal("etcd is ready, although a majority runs Pontoon")
-	}
-	dead.Kill()
 	start(c.pontoon, dead)
 	w.finish(c.members...)
 }
@@ -200,7 +177,7 @@ func (m *member) tryEtcd() bool {
 	m.cluster.Helper()
 	m.launch(m.cluster.etcd)
 	poll.Until(m.cluster, "etcd to start or to exit", func() bool { return !m.Running() || get(m.peerURL+"/version") != "" })
-	return m.Running()
+	return m.Running() || m.wasToldToExit()
 }
 
 // Pontoon is killed after increasing delays on each member, until it has had enough time for its part of the swap.
@@ -211,7 +188,11 @@ func TestCrashes(t *testing.T) {
 	random := rand.New(rand.NewPCG(*seedFlag, 0))
 	w := c.write()
 	for i, m := range c.members {
-		m.Kill()
+		endEtcd := func() { m.Kill() }
+		if i == 2 { // Pontoon has taken over
+			endEtcd = m.waitForEtcdExit
+		}
+		endEtcd()
 		done := false
 		for delay := 10 * time.Millisecond; !done; delay += time.Duration(random.Int64N(int64(delay))) {
 			m.launch(c.pontoon)
@@ -233,7 +214,7 @@ func TestCrashes(t *testing.T) {
 			}
 			if accepted {
 				w.waitForProgress()
-				m.Kill()
+				endEtcd()
 			}
 			if delay > poll.Timeout {
 				t.Fatalf("%s does not finish its swap", m.name)

@@ -1,0 +1,116 @@
+package swap
+
+import (
+	"context"
+	"flag"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/apps"
+)
+
+var leaderFlag = flag.Int("leader", 2, "`position` of etcd's leader in the order of TestWholeStory's swaps, from 1 to 3")
+
+const (
+	betweenMembers = 20 * time.Second
+	leaseTTL       = 30 * time.Second
+)
+
+// An operator follows the guide: a dry run, a swap with breaks between the members, and the way back to etcd. The
+// clients know all members, have the default backoff, and keep running throughout.
+func TestWholeStory(t *testing.T) {
+	c := startEtcd(t)
+	applications := apps.New(t, c.endpoints())
+	applications.AddObjects(16)
+	applications.Start(apps.Options{RewriteEvery: 8 * time.Second, LeaseTTL: leaseTTL})
+	s := &story{cluster: c, apps: applications, streams: startStreams(t, applications.Client)}
+
+	s.dryRun()
+	s.placeLeader(*leaderFlag)
+	s.swap()
+	s.goBack()
+	s.apps.Finish()
+	t.Log("the applications", s.apps)
+}
+
+// story is a cluster of three members that is in use.
+type story struct {
+	*cluster
+	apps    *apps.Apps
+	streams *streams
+}
+
+func (s *story) dryRun() {
+	for _, m := range s.members {
+		s.run(pontoontest.Binary(s.T), append([]string{"verify", m.saveSnapshot(), "--"}, m.args()...)...)
+	}
+	s.checkClients("the dry run")
+}
+
+func (s *story) swap() {
+	first, second, last := s.members[0], s.members[1], s.members[2]
+	first.swap()
+	first.waitForLog(waitingForMajority)
+	s.takeBreak("the first swap")
+
+	second.Kill() // if it is the leader, the last member keeps forwarding lease renewals to its address
+	start(s.pontoon, second)
+	s.takeBreak("the second swap")
+
+	if last.Running() {
+		s.Fatal("the last etcd member is still running, although Pontoon has a leader")
+	}
+	last.waitForEtcdExit()
+	start(s.pontoon, last)
+	s.takeBreak("the last swap") // by its end, a lease that Pontoon did not renew has expired
+	if n := s.apps.CompactedWatches(); n > 0 {
+		s.Fatalf("%d watches of the caches have ended with a compaction", n)
+	}
+}
+
+// goBack stops all members, and restores etcd from the newest log.
+func (s *story) goBack() {
+	s.members[0].Stop()
+	s.checkClients("stopping a member") // its log now lacks acknowledged writes
+	for _, m := range s.members[1:] {
+		m.Stop()
+	}
+
+	newest := slices.MaxFunc(s.members, compareLogs)
+	file := filepath.Join(s.TempDir(), "snapshot.db")
+	s.run(pontoontest.Binary(s.T), "recover", "--data-dir", newest.dir, "--etcd-snapshot", file)
+	s.restoreEtcd(file, s.members...)
+	s.checkClients("the way back")
+}
+
+// takeBreak checks that the clients work without the operator's next step, both at once and after betweenMembers.
+func (s *story) takeBreak(after string) {
+	s.Helper()
+	over := time.After(betweenMembers)
+	s.checkClients(after)
+	<-over
+	s.checkClients("the break that follows " + after)
+}
+
+func (s *story) checkClients(after string) {
+	s.Helper()
+	s.Log("checking the clients after", after)
+	var revision int64
+	s.retry("write a key", func(ctx context.Context) error {
+		resp, err := s.apps.Client.Put(ctx, "step", after)
+		if err == nil {
+			revision = resp.Header.Revision
+		}
+		return err
+	})
+	s.streams.waitFor(revision)
+	s.apps.WaitForProgress()
+}
+
+// compareLogs orders stopped Pontoon members from the oldest log to the newest.
+func compareLogs(a, b *member) int {
+	return slices.Compare(a.dryRunPosition(), b.dryRunPosition())
+}
