@@ -62,7 +62,7 @@ func (s etcdSettings) tlsOptions(c *Config) (err error) {
 // accessOptions checks the settings for passwords, logins and cross-origin requests. They change nothing in Pontoon, so
 // only values that ask for what it always does are accepted.
 func (s etcdSettings) accessOptions(c *Config) error {
-	// A higher cost would not slow down an attacker, who can brute-force the PBKDF2 hash of the same password.
+	// A higher cost would not slow down an attacker, who can brute-force the Argon2id hash of the same password.
 	if _, err := s.number("bcrypt-cost", uint64(bcrypt.DefaultCost)); err != nil {
 		return err
 	}

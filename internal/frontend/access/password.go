@@ -3,7 +3,6 @@ package access
 import (
 	"cmp"
 	"context"
-	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/sync/semaphore"
 
@@ -22,8 +22,8 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// The secret of a user's token is derived from its password with PBKDF2 (RFC 8018). A login repeats the derivation, and
-// returns an ordinary token. There are no sessions: every member accepts the token until the password is changed.
+// The secret of a user's token is derived from its password with Argon2id (RFC 9106). A login repeats the derivation,
+// and returns an ordinary token. There are no sessions: every member accepts the token until the password is changed.
 //
 // A derivation is deliberately slow, and anyone can request one. Derivations therefore use at most half of the CPUs,
 // and client addresses take turns, so that one address cannot delay all others. The only penalty for a wrong password
@@ -40,8 +40,18 @@ const (
 	maxPassword    = 72           // bytes of a new password; the limit of bcrypt, and so of etcd
 	maxKnownLogins = kv.MaxTokens // number of logins that the member remembers
 
-	guessTime = 100 * time.Millisecond // about as long as a derivation on an idle machine
+	guessTime = 100 * time.Millisecond // the minimum time for which a wrong password holds its turn
 )
+
+// These parameters of Argon2id are the OWASP recommendation that needs the least memory. Stored hashes depend on them.
+const (
+	argonMemoryKiB = 7 << 10
+	argonPasses    = 5
+	argonThreads   = 1
+)
+
+// maxDerivations limits concurrent derivations, so that they hold at most 28 MiB even on a machine with many CPUs.
+const maxDerivations = 4
 
 // Errors of Login.
 var (
@@ -49,11 +59,13 @@ var (
 	ErrNoLogin       = errors.New("the cluster does not require tokens")
 )
 
-// iterations is OWASP's recommendation for PBKDF2-HMAC-SHA256. Stored hashes depend on it, so only tests change it.
-var iterations = 600_000
+// stretch returns the secret for a password. Only tests replace it.
+var stretch = func(password, salt string) []byte {
+	return argon2.IDKey([]byte(password), []byte(salt), argonPasses, argonMemoryKiB, argonThreads, sha256.Size)
+}
 
 // cpus is a semaphore for derivations.
-var cpus = semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1)))
+var cpus = semaphore.NewWeighted(int64(min(max(runtime.GOMAXPROCS(0)/2, 1), maxDerivations)))
 
 // knownKey makes the hashes in knownLogin useless outside this process.
 var knownKey = rand.Text()
@@ -159,11 +171,7 @@ func (c *Caller) compute(ctx context.Context, f func()) error {
 
 // derive returns the token for a password, and the hash of its secret.
 func derive(user, password, salt string) (token string, hash [sha256.Size]byte) {
-	secret, err := pbkdf2.Key(sha256.New, password, []byte(salt), iterations, sha256.Size)
-	if err != nil {
-		panic(err) // panic: the parameters are constant and valid
-	}
-	return tokenWithSecret(user, secret)
+	return tokenWithSecret(user, stretch(password, salt))
 }
 
 // HashPassword sets the password fields in change. If the user already has this password, it reuses the current values
@@ -249,7 +257,11 @@ func (c *Caller) checkPassword(ctx context.Context, name, password string, conve
 	var correct bool
 	err := c.compute(ctx, func() {
 		user, _ = c.Access.Tokens.Token(name) // the password may have changed during the wait
+		penalty := time.After(guessTime)
 		login, correct = c.Access.logins.verify(&user, password)
+		if !correct {
+			<-penalty // even if the client has disconnected
+		}
 	})
 	switch {
 	case err != nil:
@@ -269,7 +281,6 @@ func (l *logins) verify(user *kv.Token, password string) (_ knownLogin, correct 
 		if known.input == login.input {
 			return known, true
 		}
-		<-time.After(guessTime) // even if the client has disconnected
 		return knownLogin{}, false
 	}
 	login.token, login.hash = derive(user.Name, password, user.Salt)

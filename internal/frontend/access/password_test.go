@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
@@ -105,6 +106,7 @@ func TestAddressesTakeTurns(t *testing.T) {
 		clients.Go(func() { _ = cpus.Acquire(t.Context(), 1) }) // the context does not end
 		synctest.Wait()
 		release()
+		time.Sleep(guessTime)
 		synctest.Wait()
 		if rejected.Load() != 1 || accepted.Load() != 1 {
 			t.Errorf("the first round checked %d wrong and %d right passwords, want 1 each", rejected.Load(), accepted.Load())
@@ -148,17 +150,20 @@ func TestLoginQueueIsBounded(t *testing.T) {
 	})
 }
 
-// A remembered password does not speed up guessing, even from many addresses.
+// Neither a fast CPU nor a remembered password speeds up guessing, even from many addresses.
 func TestGuessesTakeTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, _ := withApp(t)
+		start := time.Now()
+		if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "wrong"); err != ErrWrongPassword {
+			t.Fatal(err)
+		}
 		if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "right"); err != nil {
 			t.Fatal(err)
 		}
 		const guesses = 20
-		start := time.Now()
 		var clients sync.WaitGroup
-		for i := range guesses {
+		for i := range guesses - 1 {
 			clients.Go(func() {
 				if _, err := login(t.Context(), a, fmt.Sprintf("10.0.0.%d:1", i), "app", "wrong"); err != ErrWrongPassword {
 					t.Error(err)
@@ -187,7 +192,7 @@ func TestPasswordIsRememberedUntilItChanges(t *testing.T) {
 		if token, err := login(t.Context(), a, addr, "app", "right"); token != want || err != nil {
 			t.Errorf("from %s: %q, %v", addr, token, err)
 		}
-		iterations++ // another derivation would return another token
+		stretch = func(password, salt string) []byte { return cheapStretch(password, salt+"for another token") }
 	}
 
 	setPassword("new")
@@ -265,9 +270,22 @@ func TestClientCertAuth(t *testing.T) {
 
 // cheapPasswords speeds up derivations until the returned function is called.
 func cheapPasswords() (restore func()) {
-	before := iterations
-	iterations = 1
-	return func() { iterations = before }
+	before := stretch
+	stretch = cheapStretch
+	return func() { stretch = before }
+}
+
+func cheapStretch(password, salt string) []byte {
+	sum := sha256.Sum256([]byte(salt + password))
+	return sum[:]
+}
+
+// If the derivation changed, no existing user could log in.
+func TestDerivationIsStable(t *testing.T) {
+	const want = "72491240dd21097ff4297c021d37706197260881eefcbb1d4161ffd4fe8dec04" // from libargon2
+	if got := fmt.Sprintf("%x", stretch("password", "a salt of a user")); got != want {
+		t.Errorf("the secret is %s, want %s", got, want)
+	}
 }
 
 func BenchmarkDerive(b *testing.B) {
