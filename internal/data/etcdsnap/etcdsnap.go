@@ -22,6 +22,7 @@ import (
 	"unsafe"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"pontoon/internal/data/kv"
 )
@@ -61,6 +62,37 @@ func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
 		ModRevision:    e.ModRevision,
 		Version:        e.Version,
 	}
+}
+
+// decodeEntry decodes an mvccpb.KeyValue. Unlike proto.Unmarshal, it does not copy the value, which would produce as
+// much garbage as there is data. The value is a part of b.
+func decodeEntry(b []byte) (kv.Entry, error) {
+	const lastField = 6
+	var numbers [lastField + 1]uint64 // by field number
+	var texts [lastField + 1][]byte
+	for len(b) > 0 {
+		field, kind, size := protowire.ConsumeField(b)
+		if size < 0 {
+			return kv.Entry{}, protowire.ParseError(size)
+		}
+		_, _, tagSize := protowire.ConsumeTag(b)
+		switch {
+		case field > lastField: // unknown fields are ignored
+		case kind == protowire.VarintType:
+			numbers[field], _ = protowire.ConsumeVarint(b[tagSize:])
+		case kind == protowire.BytesType:
+			texts[field], _ = protowire.ConsumeBytes(b[tagSize:])
+		}
+		b = b[size:]
+	}
+	return kv.Entry{
+		Key:            string(texts[1]),
+		CreateRevision: int64(numbers[2]),
+		ModRevision:    int64(numbers[3]),
+		Version:        int64(numbers[4]),
+		Value:          texts[5],
+		Lease:          int64(numbers[6]),
+	}, nil
 }
 
 // KeyBytes converts a key to bytes without copying it, because responses are built before their memory is reserved. The

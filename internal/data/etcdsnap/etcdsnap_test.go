@@ -31,6 +31,12 @@ import (
 // randomState returns the state after some random commands.
 func randomState(r *rand.Rand) *kv.State {
 	s := kv.NewClusterState()
+	applyRandom(s, r)
+	return s
+}
+
+// applyRandom applies some random commands.
+func applyRandom(s *kv.State, r *rand.Rand) {
 	lease := int64(0)
 	key := func() string { return fmt.Sprint("key", r.IntN(10)) }
 	if r.IntN(2) == 0 { // so short that most changes are in the archive
@@ -66,7 +72,6 @@ func randomState(r *rand.Rand) *kv.State {
 		}
 		s.Apply(uint64(i+1), &kv.Batch{Commands: []kv.Command{c}}, nil)
 	}
-	return s
 }
 
 func write(t *testing.T, s *kv.State) (path string) {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/server/v3/lease/leasepb"
 	"google.golang.org/protobuf/proto"
 
@@ -250,8 +249,8 @@ func readLease(loader *kv.Loader, value []byte) error {
 }
 
 func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
-	var e mvccpb.KeyValue
-	if err := proto.Unmarshal(value, &e); err != nil {
+	e, err := decodeEntry(value)
+	if err != nil {
 		return err
 	}
 	if len(e.Key) == 0 {
@@ -262,19 +261,7 @@ func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
 		return fmt.Errorf("key %.100q is damaged; use the data of another etcd member", e.Key)
 	}
-	err := loader.Add(&kv.Event{
-		Revision: revision,
-		Deleted:  deleted,
-		Entry: kv.Entry{
-			Key:            string(e.Key),
-			Value:          e.Value,
-			Lease:          e.Lease,
-			CreateRevision: e.CreateRevision,
-			ModRevision:    e.ModRevision,
-			Version:        e.Version,
-		},
-	})
-	if err != nil {
+	if err := loader.Add(&kv.Event{Revision: revision, Deleted: deleted, Entry: e}); err != nil {
 		return fmt.Errorf("key %.100q: %w; first delete it in etcd, and compact the history", e.Key, err)
 	}
 	return nil

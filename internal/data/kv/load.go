@@ -9,9 +9,9 @@ import (
 // Loader creates a state from the leases and changes of another store.
 type Loader struct{ state *State }
 
-// loadedHistory is how many bytes of history a loader keeps. It does not depend on the memory of the
-// member, because all members must load the same state. The cluster then adjusts it.
-const loadedHistory = 256 << 20
+// loadedHistory is how many bytes of history a loader keeps, so that watches can resume. All members must load the same
+// state, so it cannot depend on a member's memory, and must fit into a small one. The cluster then adjusts the limit.
+const loadedHistory = 32 << 20
 
 // NewLoader returns a loader for a state whose history begins after the revision compacted.
 func NewLoader(compacted int64) *Loader {
@@ -47,7 +47,7 @@ func (l *Loader) AddUser(t Token) error {
 func (l *Loader) EnableAuth() { l.state.tokens.required = true }
 
 // Add adds a change. Revisions must not decrease. Up to the revision compacted, changes can be missing if later ones
-// have replaced them. Prev is not used.
+// have replaced them. Prev is not used. Add copies the value.
 func (l *Loader) Add(e *Event) error {
 	s := l.state
 	if e.Revision > s.revision+1 {
@@ -63,8 +63,8 @@ func (l *Loader) Add(e *Event) error {
 	if err := errors.Join(checkPut(e.Entry.Key, 0, e.Entry.Lease), checkValue(e.Entry.Value)); err != nil {
 		return err
 	}
-	r, err := readRecord(newRecord(&e.Entry).bytes())
-	if err != nil {
+	r := newRecord(&e.Entry)
+	if err := checkRecord(r.bytes()); err != nil {
 		return err
 	}
 	s.setRecord(r)

@@ -43,6 +43,14 @@ func newRecord(e *Entry) record {
 
 // readRecord validates an encoded record and returns a copy.
 func readRecord(b []byte) (record, error) {
+	if err := checkRecord(b); err != nil {
+		return noRecord, err
+	}
+	return record(b), nil
+}
+
+// checkRecord returns an error if b is not a valid encoding of a record.
+func checkRecord(b []byte) error {
 	in := coder{b: b, reading: true}
 	var key []byte
 	in.bytes(&key)
@@ -60,13 +68,13 @@ func readRecord(b []byte) (record, error) {
 	validLease := lease == 0 || IsLeaseID(lease)
 	switch {
 	case in.err != nil:
-		return noRecord, in.err
+		return in.err
 	case len(key) < 1 || len(key) > MaxKeySize:
-		return noRecord, fmt.Errorf("key of %d bytes: %w", len(key), ErrCorrupt)
+		return fmt.Errorf("key of %d bytes: %w", len(key), ErrCorrupt)
 	case !validRevisions || !validVersion || !validLease:
-		return noRecord, fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, ErrCorrupt)
+		return fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, ErrCorrupt)
 	}
-	return record(b), nil
+	return nil
 }
 
 // key returns the key of the record. It is called at each step of a search, so it has a fast path
