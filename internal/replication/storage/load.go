@@ -205,6 +205,12 @@ func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
 
 // readRecordedSnapshot reads the snapshot that a record of the log refers to.
 func (s *Store) readRecordedSnapshot(record *walpb.Snapshot) (SnapshotHeader, *kv.State, error) {
+	if state := s.firstData; state != nil { // a new directory has no other snapshot
+		s.firstData = nil
+		header, err := s.SnapshotHeader(record.GetIndex())
+		return header, state, err
+	}
+
 	header, state, err := s.ReadSnapshot(record.GetIndex())
 	if err == nil && header.Term != record.GetTerm() {
 		err = fmt.Errorf("%s has term %d, but the log records term %d",

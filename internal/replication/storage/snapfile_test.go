@@ -158,6 +158,19 @@ func TestBootstrapInterrupted(t *testing.T) {
 	}
 }
 
+// Initial data can be large, so the first start does not read it back, and the store does not keep it in memory.
+func TestInitialDataIsHandedOver(t *testing.T) {
+	d := openTestDir(t, t.TempDir())
+	data := kv.NewClusterState()
+	must(t, d.Bootstrap(1, singleMember(), data))
+	if loaded := d.mustLoad(t); loaded.State != data || loaded.Snap.Index != 1 {
+		t.Errorf("loaded the data %p at index %d, want %p at index 1", loaded.State, loaded.Snap.Index, data)
+	}
+	if d.firstData != nil {
+		t.Error("the store still refers to the data")
+	}
+}
+
 // Initial data respects the disk reserve. An empty member can start without it, and its own snapshots can use it.
 func TestBootstrapKeepsReserve(t *testing.T) {
 	d := openTestDir(t, t.TempDir())

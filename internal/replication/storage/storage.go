@@ -61,6 +61,8 @@ type Store struct {
 
 	FlagID uint64 // Bootstrap records it in the Owner
 
+	firstData *kv.State // the data that Bootstrap has written, until Load returns it
+
 	Reserve int64 // bytes of free disk space that only the log and its snapshots may use
 	// MaxState is the maximum size of a received snapshot in bytes, because its data must fit into memory. Zero means
 	// no limit.
@@ -312,6 +314,8 @@ func (s *Store) Exists() bool {
 // Artificial log entries would do as well, but this way, first starts and restarts use the same
 // code, and all members receive the table in the same way. data is the data in this snapshot. If it
 // is nil, the member joins a cluster: the log starts empty, and the leader sends the first snapshot.
+//
+// The next Load returns data itself instead of reading a second copy, so the caller must not change it.
 func (s *Store) Bootstrap(id uint64, table *membership.Table, data *kv.State) error {
 	self, _ := table.Get(id)
 	joined := data == nil
@@ -322,6 +326,7 @@ func (s *Store) Bootstrap(id uint64, table *membership.Table, data *kv.State) er
 		Number:  self.InstanceID,
 	}
 	s.id = id
+	s.firstData = data
 
 	if err := SyncName(s.Dir); err != nil {
 		return s.createLogError(err)
