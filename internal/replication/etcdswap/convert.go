@@ -3,7 +3,9 @@ package etcdswap
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"runtime"
 	"slices"
 	"time"
 
@@ -56,6 +58,9 @@ func (s *Source) convert(scratch string, limits etcdsnap.Limits) (_ *kv.State, e
 		return nil, err
 	}
 	if len(requests) == 0 {
+		if err := s.db.View(readAhead); err != nil {
+			return nil, fmt.Errorf("could not read its database: %w", err)
+		}
 		return readDatabase(s.db.Path(), limits)
 	}
 
@@ -67,6 +72,13 @@ func (s *Source) convert(scratch string, limits etcdsnap.Limits) (_ *kv.State, e
 		return nil, err
 	}
 	return readDatabase(scratch, limits)
+}
+
+// readAhead reads a database sequentially, so that it is in the page cache, as a new copy is. bbolt turns the kernel's
+// read-ahead off, so after a reboot it would wait for the disk once per page. The kernel evicts what does not fit.
+func readAhead(tx *bbolt.Tx) error {
+	_, err := tx.WriteTo(io.Discard)
+	return err
 }
 
 // decodeRequests returns the requests in entries that can affect keys, leases, users or alarms.
@@ -178,6 +190,7 @@ func readDatabase(path string, limits etcdsnap.Limits) (*kv.State, error) {
 	if err := checkAlarms(path); err != nil {
 		return nil, err
 	}
+	runtime.GC() // so that the data reuses the memory of etcd's log and index
 	return etcdsnap.ReadDatabase(path, limits)
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -56,6 +57,9 @@ func (s *Starter) continueEtcd(ctx context.Context, j *Joiner) (*membership.Tabl
 	stop()
 	if err != nil {
 		return nil, err
+	}
+	if data == nil {
+		runtime.GC() // so that the leader's snapshot reuses the memory of the data that this member has converted
 	}
 
 	if err := s.rename(j.Cfg.ID); err != nil { // it has changed if the member was replaced
