@@ -51,6 +51,10 @@ func isTemporary(err error) bool {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, rpctypes.ErrTooManyRequests) {
 		return true
 	}
+	// When etcd exits, it returns this text, with the code Unknown, for the writes that were waiting for a leader.
+	if status.Convert(err).Message() == "raft: stopped" {
+		return true
+	}
 	code := status.Code(err)
 	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		code = known.Code()
