@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -123,6 +124,22 @@ func (s *server) listenHealth() ([]net.Listener, error) {
 	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, tlsConfig, allowPlain, s.log)
 }
 
+// listenEtcd opens the ports of etcd's API.
+func (s *server) listenEtcd() ([]net.Listener, error) {
+	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
+	return conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.log)
+}
+
+// tryEtcdPorts returns an error if the ports of etcd's API cannot be opened. It closes them again, because etcd's clients
+// move to another member only if a member that is still waiting for its cluster refuses their connections.
+func (s *server) tryEtcdPorts() error {
+	listeners, err := s.listenEtcd()
+	for _, l := range listeners {
+		err = errors.Join(err, l.Close())
+	}
+	return err
+}
+
 // listenDebug opens the port for Go profiles. Profiles expose all data and use CPU time, so they are not served on the
 // client or peer ports.
 func (s *server) listenDebug() error {
@@ -146,10 +163,7 @@ func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
 // addServers sets up what is served on each port: requests from peers, the HTTP API, health checks, and etcd's API.
 func (s *server) addServers(reg *prometheus.Registry) error {
 	limits := s.apiLimits()
-	rules, err := s.accessRules()
-	if err != nil {
-		return err
-	}
+	rules := s.accessRules()
 	counts := httpapi.NewMetrics(reg, rules)
 	allMetrics := s.gatherer(reg)
 
@@ -198,19 +212,25 @@ func (s *server) apiLimits() frontend.Limits {
 	}
 }
 
-// accessRules returns the rules that decide which clients both APIs accept. It opens the audit log, if there is one.
-func (s *server) accessRules() (*access.Access, error) {
-	rules := access.New(&s.cfg, s.clientID, s.store, s.log)
+// openAuditLog opens the audit log, if there is one.
+func (s *server) openAuditLog() (err error) {
 	if s.cfg.AuditLog == "" {
-		return rules, nil
+		return nil
 	}
-	audit, err := os.OpenFile(s.cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	s.audit, err = os.OpenFile(s.cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("audit log: %w; fix --audit-log", err)
+		return fmt.Errorf("audit log: %w; fix --audit-log", err)
 	}
-	s.audit = audit
-	rules.Audit = s.disk.KeepReserve(audit)
-	return rules, nil
+	return nil
+}
+
+// accessRules returns the rules that decide which clients both APIs accept.
+func (s *server) accessRules() *access.Access {
+	rules := access.New(&s.cfg, s.clientID, s.store, s.log)
+	if s.audit != nil {
+		rules.Audit = s.disk.KeepReserve(s.audit)
+	}
+	return rules
 }
 
 // gatherer returns the contents of /metrics. If etcd's API is enabled, some metrics also appear under etcd's names.
@@ -239,8 +259,7 @@ func (s *server) addHealthServers(allMetrics prometheus.Gatherer) error {
 func (s *server) addEtcdServer(
 	rules *access.Access, limits frontend.Limits, monitoring etcdapi.Monitoring, v1 http.Handler,
 ) error {
-	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
-	listeners, err := conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.log)
+	listeners, err := s.listenEtcd()
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -56,6 +57,8 @@ func (c *Config) EtcdPorts() []Endpoint {
 func (c *Config) HealthPorts() []Endpoint {
 	return c.endpoints(c.ListenHealth, "--listen-health", "--listen-metrics-urls", false)
 }
+
+func (c *Config) debugPort() Endpoint { return Endpoint{Addr: c.ListenDebug, Flag: "--listen-debug"} }
 
 // ClientPorts returns the total number of ports for both APIs. These ports share memory and file descriptors.
 func (c *Config) ClientPorts() int {
@@ -131,8 +134,7 @@ func (c *Config) checkPorts() error {
 	}
 
 	// Credentials do not apply to these ports.
-	debug := Endpoint{Addr: c.ListenDebug, Flag: "--listen-debug"}
-	for _, e := range append(c.HealthPorts(), debug) {
+	for _, e := range append(c.HealthPorts(), c.debugPort()) {
 		if err := e.checkSyntax(); err != nil {
 			return err
 		}
@@ -142,6 +144,50 @@ func (c *Config) checkPorts() error {
 			"without a token; use a loopback address such as 127.0.0.1:6060", c.ListenDebug)
 	}
 	return nil
+}
+
+// checkOverlaps returns an error with one line for each pair of addresses that cannot both be opened. etcd accepts some
+// of them: http and https on one client port, and any addresses with --socket-reuse-port.
+func (c *Config) checkOverlaps() (err error) {
+	all := slices.Concat(c.PeerPorts(), c.EtcdPorts(), c.HealthPorts(), []Endpoint{c.HTTPPort(), c.debugPort()})
+	for i, a := range all {
+		for _, b := range all[i+1:] {
+			if !overlap(a.Addr, b.Addr) {
+				continue
+			}
+			reason := "the addresses overlap"
+			if a.Flag == b.Flag && a.TLS != b.TLS {
+				reason = "one port cannot serve both http and https"
+			}
+			err = errors.Join(err, fmt.Errorf("cannot listen on both %s (%s) and %s (%s), because %s; "+
+				"remove one of them, or give it another port", a.Addr, a.Flag, b.Addr, b.Flag, reason))
+		}
+	}
+	return err
+}
+
+// overlap reports whether two listen addresses include the same port of the same IP address.
+func overlap(a, b string) bool {
+	hostA, portA := splitListenAddr(a)
+	hostB, portB := splitListenAddr(b)
+	isFixed := portA != "" && portA != "0"
+	return isFixed && portA == portB && (hostA == hostB || hostA == "" || hostB == "")
+}
+
+// splitListenAddr returns the host of addr in a canonical form, which is empty for all interfaces. It resolves no name
+// other than localhost.
+func splitListenAddr(addr string) (host, port string) {
+	host, port, _ = net.SplitHostPort(addr) // both are empty if the port is disabled
+	ip, err := netip.ParseAddr(host)
+	switch {
+	case host == "localhost":
+		return "127.0.0.1", port // Go listens on the first IPv4 address of a name
+	case err != nil:
+		return host, port
+	case ip.IsUnspecified(): // Go listens on IPv4 and IPv6 for both 0.0.0.0 and [::]
+		return "", port
+	}
+	return ip.Unmap().String(), port
 }
 
 // checkSyntax returns an error unless the address is host:port, or empty because the port is disabled.

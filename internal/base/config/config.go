@@ -63,6 +63,7 @@ type Config struct {
 	DataDir         string   // of Pontoon's files; see LocateData
 	EtcdDir         string   // the directory "member" that contains DataDir, if that is in etcd's layout; otherwise empty
 	ForceNewCluster bool     // etcd's --force-new-cluster
+	EnableV2        bool     // etcd's --enable-v2, which shows that etcd may have keys in its v2 store
 	Credentials
 
 	Level            int    // highest feature level that this member supports
@@ -102,6 +103,7 @@ type Config struct {
 	LogRotation *LogRotation // nil if files are not rotated
 
 	Warnings []string // about the flags and the environment; the caller logs them
+	Ignored  []string // etcd's settings that have no effect, each with the reason
 }
 
 // API limits that have no flags.
@@ -305,7 +307,7 @@ func (c *Config) limitFlags(fs *pflag.FlagSet) {
 // Parse applies args (without the program's name), then the variables in environ (in the format of os.Environ) for
 // flags that args does not set. It returns ErrHelp if args asks for help, and otherwise errors that wrap ErrUsage.
 //
-// If the first argument is "etcd", the settings are those of etcd, and the error may also be ErrVersion.
+// If the first argument is "etcd", the settings are those of etcd, and the error is ErrHelp, ErrVersion or Refusals.
 func Parse(args, environ []string) (Config, error) {
 	if len(args) > 0 && args[0] == "etcd" {
 		return parseEtcd(args[1:], environ)

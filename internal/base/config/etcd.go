@@ -22,36 +22,51 @@ var ErrVersion = errors.New("the version was requested")
 // etcdSettings are the values of etcd's settings, by flag name.
 type etcdSettings map[string]string
 
+// Refusals is the error for etcd's settings with which a member does not start. It has one message for each reason, and
+// wraps ErrUsage.
+type Refusals []string
+
+func (r Refusals) Error() string { return etcdUsageError(errors.New(strings.Join(r, "; "))).Error() }
+func (r Refusals) Unwrap() error { return ErrUsage }
+
 // parseEtcd is Parse for etcd's settings. Pontoon's variables apply to everything that those settings leave unset.
+//
+// It continues after a refused setting, so that the operator learns about all of them at once. If the result has an
+// EtcdDir despite an error, it is the configuration without the refused settings.
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
 	c.AsEtcd = true
 
-	s, err := readEtcdSettings(args, environ)
-	if errors.Is(err, ErrHelp) || errors.Is(err, ErrVersion) {
-		return c, err
+	s, unknownErr := readEtcdSettings(args, environ)
+	if errors.Is(unknownErr, ErrHelp) || errors.Is(unknownErr, ErrVersion) {
+		return c, unknownErr
 	}
-	if err != nil {
-		return c, etcdUsageError(err)
-	}
-
-	flags, err := s.translate(&c)
-	if err != nil {
-		return c, etcdUsageError(err)
+	if s == nil {
+		return c, Refusals{unknownErr.Error()}
 	}
 
+	flags, translateErr := s.translate(&c)
 	c.firstStart = s
-	c, err = c.parse(flags, environ)
+	c, err := c.parse(flags, environ)
+	if err == nil {
+		err = c.checkOverlaps()
+	}
 	if err != nil { // unlike the errors above, it names Pontoon's flags
-		return c, etcdAdviceError{err}
+		err = errors.New(EtcdAdvice(strings.TrimPrefix(err.Error(), "usage: ")))
+	}
+
+	if err := errors.Join(unknownErr, translateErr, err); err != nil {
+		return c, Refusals(strings.Split(err.Error(), "\n"))
 	}
 	return c, nil
 }
 
 func etcdUsageError(err error) error { return usageError("%v (see pontoon help etcd)", err) }
 
-// readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one.
+// readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one. If the
+// error is only about unknown settings, it also returns the known ones.
 func readEtcdSettings(args, environ []string) (etcdSettings, error) {
+	var unknown error
 	s := etcdSettings{}
 	for variable, value := range etcdVariables(environ) {
 		s[etcdFlagName(variable)] = value
@@ -59,6 +74,9 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 	for i := 0; i < len(args); i++ {
 		name, value, hasValue := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
 		switch {
+		case args[i] == "grpc-proxy", args[i] == "gateway":
+			return nil, fmt.Errorf("etcd %s is not part of Pontoon; run it with etcd's own binary, "+
+				"which works in front of Pontoon's members", args[i])
 		case !strings.HasPrefix(args[i], "-"):
 			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed; "+
 				"for commands such as status and undo, run this binary under the name pontoon", args[i])
@@ -66,8 +84,6 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 			return nil, ErrHelp
 		case name == "version":
 			return nil, ErrVersion
-		case !isEtcdSetting(name):
-			return nil, fmt.Errorf("unknown flag --%s", name)
 		case hasValue: // --name=value
 		case i+1 < len(args) && !strings.HasPrefix(args[i+1], "-"): // --name value
 			i++
@@ -75,12 +91,17 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 		default: // --name
 			value = "true"
 		}
+		if !isEtcdSetting(name) {
+			unknown = errors.Join(unknown, fmt.Errorf("unknown flag --%s", name))
+			continue
+		}
 		s[name] = value
 	}
 	if s["config-file"] == "" {
-		return s, nil
+		return s, unknown
 	}
-	return readEtcdFile(s["config-file"])
+	s, err := readEtcdFile(s["config-file"])
+	return s, errors.Join(unknown, err)
 }
 
 // etcdVariables returns the variables in environ that are etcd settings. Other programs use the same prefix, for
@@ -103,7 +124,7 @@ func etcdFlagName(variable string) string {
 	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "ETCD_"), "_", "-"))
 }
 
-// readEtcdFile reads a configuration file in YAML or JSON.
+// readEtcdFile is like readEtcdSettings, for a configuration file in YAML or JSON.
 func readEtcdFile(path string) (etcdSettings, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -114,6 +135,7 @@ func readEtcdFile(path string) (etcdSettings, error) {
 		return nil, fmt.Errorf("--config-file: %w", err)
 	}
 
+	var unknown error
 	s := etcdSettings{}
 	inSections := etcdSettings{}
 	for name, value := range file {
@@ -129,12 +151,13 @@ func readEtcdFile(path string) (etcdSettings, error) {
 			// As in etcd, a file may contain unknown keys. But one that may be meant to protect the member is an error.
 			affectsSecurity := strings.HasSuffix(name, "-security") && inSections.isSet(flag)
 			if affectsSecurity && !isEtcdSetting(flag) {
-				return nil, fmt.Errorf("--config-file: unknown setting %s in %s", field, name)
+				unknown = errors.Join(unknown, fmt.Errorf("--config-file: unknown setting %s in %s", field, name))
+				delete(inSections, flag)
 			}
 		}
 	}
 	maps.Copy(s, inSections)
-	return s, nil
+	return s, unknown
 }
 
 // etcdFlagInSection returns the name of the flag for a field in a section of the configuration file.
@@ -185,37 +208,23 @@ func (s etcdSettings) isSet(name string) bool {
 	return !slices.Contains(falseValues, strings.ToLower(s[name]))
 }
 
-// translate returns Pontoon's flags. It stores the settings that have no flag, and its warnings, in c.
+// translate returns Pontoon's flags. It stores the settings that have no flag, and its warnings, in c. The error has
+// one line for each refused setting; the flags then describe the others.
 func (s etcdSettings) translate(c *Config) ([]string, error) {
 	c.Name = s.value("name")
 	flags := map[string]string{}
-	if err := s.general(c, flags); err != nil {
-		return nil, err
-	}
-	if err := s.checkSupport(c); err != nil {
-		return nil, err
-	}
-	if err := s.peerPorts(c, flags); err != nil {
-		return nil, err
-	}
-	if err := s.clientPorts(c, flags); err != nil {
-		return nil, err
-	}
-	if err := s.timing(flags); err != nil {
-		return nil, err
-	}
-	if err := s.tlsOptions(c); err != nil {
-		return nil, err
-	}
-	if err := s.accessOptions(c); err != nil {
-		return nil, err
-	}
-	if err := s.requestLimits(c); err != nil {
-		return nil, err
-	}
-	if err := s.logOutputs(c); err != nil {
-		return nil, err
-	}
+	err := errors.Join(
+		s.general(c, flags),
+		s.checkSupport(c),
+		s.peerPorts(c, flags),
+		s.clientPorts(c, flags),
+		s.timing(flags),
+		s.tlsVersions(c),
+		s.cipherSuites(c),
+		s.accessOptions(c),
+		s.requestLimits(c),
+		s.logOutputs(c),
+	)
 
 	var args []string
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
@@ -223,7 +232,7 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 			args = append(args, "--"+name+"="+flags[name])
 		}
 	}
-	return args, nil
+	return args, err
 }
 
 // portInList matches the ports in a list of hosts.
@@ -235,6 +244,7 @@ func (s etcdSettings) general(c *Config, flags map[string]string) error {
 	flags["cluster-token"] = s.value("initial-cluster-token")
 	flags["log-format"] = s["log-format"]
 	c.ForceNewCluster = s.isSet("force-new-cluster")
+	c.EnableV2 = s.isSet("enable-v2")
 
 	switch level := s["log-level"]; level {
 	case "dpanic", "panic", "fatal":
@@ -257,29 +267,31 @@ func (s etcdSettings) general(c *Config, flags map[string]string) error {
 	return nil
 }
 
-// checkSupport returns an error for the settings that must not be ignored, and adds a warning about ignored ones.
+// IgnoredWarning starts the item of Config.Warnings that summarizes Config.Ignored.
+const IgnoredWarning = "these etcd settings are ignored: "
+
+// checkSupport returns an error for the settings that must not be ignored, and records the ignored ones in c.
 func (s etcdSettings) checkSupport(c *Config) error {
-	var refusals, ignoredFlags []string
+	var refusals []error
+	var ignoredFlags []string
 	for _, name := range s.names() {
 		setting, known := findEtcdSetting(name)
 		switch {
 		case !known, setting.treatment == ignored:
 			ignoredFlags = append(ignoredFlags, "--"+name)
+			c.Ignored = append(c.Ignored, "--"+name+": "+cmp.Or(setting.reason, "unknown setting"))
 		case setting.kind == "bool" && s.isSet(name) && !slices.Contains(trueValues, strings.ToLower(s[name])):
-			return fmt.Errorf("--%s must be true or false, not %q", name, s[name])
+			refusals = append(refusals, fmt.Errorf("--%s must be true or false, not %q", name, s[name]))
 		case setting.treatment == refused && s.isSet(name) && s[name] != setting.defaultValue:
-			refusals = append(refusals, fmt.Sprintf("--%s (%s)", name, setting.reason))
+			refusals = append(refusals,
+				fmt.Errorf("cannot honor --%s (%s), so the member starts only without it", name, setting.reason))
 		}
 	}
 
-	if len(refusals) > 0 {
-		return fmt.Errorf("cannot honor %s; settings that affect security or data are never ignored, so the member "+
-			"starts only after you remove them", strings.Join(refusals, ", "))
-	}
 	if len(ignoredFlags) > 0 {
-		c.Warnings = append(c.Warnings, "these etcd settings are ignored: "+strings.Join(ignoredFlags, ", "))
+		c.Warnings = append(c.Warnings, IgnoredWarning+strings.Join(ignoredFlags, ", "))
 	}
-	return nil
+	return errors.Join(refusals...)
 }
 
 // names returns the sorted names of the settings, including one for each feature gate.
@@ -295,44 +307,34 @@ func (s etcdSettings) names() []string {
 
 var etcdURL = regexp.MustCompile(`^https?://[^/]*:[0-9]+$`)
 
-// urls returns the distinct URLs of a setting, or its default if it has none.
-func (s etcdSettings) urls(name string) ([]string, error) {
-	setting, _ := findEtcdSetting(name)
-	list := cmp.Or(strings.Trim(s[name], ", "), setting.defaultValue)
-
-	var all []string
-	for _, u := range splitList(list) {
+// urls returns the distinct valid URLs of a setting, or its default if it has none. The error lists the invalid ones.
+func (s etcdSettings) urls(name string) (all []string, err error) {
+	for _, u := range splitList(s[name]) {
 		u = strings.TrimSuffix(u, "/")
-		if !etcdURL.MatchString(u) {
-			return nil, fmt.Errorf("--%s: %q is not http://host:port or https://host:port", name, u)
-		}
-		if !slices.Contains(all, u) {
+		switch {
+		case strings.HasPrefix(u, "unix:"), strings.HasPrefix(u, "unixs:"):
+			err = errors.Join(err, fmt.Errorf("--%s: %q is a Unix socket, which is not supported; use a TCP port", name, u))
+		case !etcdURL.MatchString(u):
+			err = errors.Join(err, fmt.Errorf("--%s: %q is not http://host:port or https://host:port", name, u))
+		case !slices.Contains(all, u):
 			all = append(all, u)
 		}
 	}
-	return all, nil
+	if len(all) == 0 {
+		setting, _ := findEtcdSetting(name)
+		all = splitList(setting.defaultValue)
+	}
+	return all, err
 }
 
 func isHTTPS(url string) bool { return strings.HasPrefix(url, "https:") }
 
 // clientPorts translates the ports for clients and for metrics.
 func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
-	clients, err := s.urls("listen-client-urls")
-	if err != nil {
-		return err
-	}
-	web, err := s.urls("listen-client-http-urls")
-	if err != nil {
-		return err
-	}
-	health, err := s.urls("listen-metrics-urls")
-	if err != nil {
-		return err
-	}
-	advertised, err := s.urls("advertise-client-urls")
-	if err != nil {
-		return err
-	}
+	clients, clientsErr := s.urls("listen-client-urls")
+	web, webErr := s.urls("listen-client-http-urls")
+	health, healthErr := s.urls("listen-metrics-urls")
+	advertised, advertisedErr := s.urls("advertise-client-urls")
 
 	clients = append(clients, web...)
 	flags["listen-etcd"] = strings.Join(clients, ",")
@@ -341,13 +343,11 @@ func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
 
 	c.GatewayOff = s["enable-grpc-gateway"] != "" && !s.isSet("enable-grpc-gateway")
 
-	if err := s.certificate(c, flags, "", slices.Concat(clients, health)); err != nil {
-		return err
-	}
+	certErr := s.certificate(c, flags, "", slices.Concat(clients, health))
 	if s.isSet("client-cert-auth") && flags["cert"] != "" {
 		c.CertAuth = CommonName
 	}
-	return nil
+	return errors.Join(clientsErr, webErr, healthErr, advertisedErr, certErr)
 }
 
 // certificate translates the certificate for the ports at urls. prefix is "peer-" or empty.

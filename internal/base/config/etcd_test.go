@@ -2,6 +2,7 @@ package config
 
 import (
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -56,7 +57,7 @@ func TestEtcdDefaults(t *testing.T) {
 func TestEtcdSettings(t *testing.T) {
 	settings := []string{
 		"name=b", "initial-cluster=c=https://10.0.0.3:2380,b=https://10.0.0.2:2380,b=https://b:2380,a=https://10.0.0.1:2380",
-		"listen-peer-urls=https://127.0.0.1:2380,https://0.0.0.0:2380", "initial-cluster-state=existing",
+		"listen-peer-urls=https://127.0.0.1:2380,https://10.0.0.2:2380", "initial-cluster-state=existing",
 		"listen-client-urls=http://127.0.0.1:2379,https://10.0.0.2:2379/", "listen-metrics-urls=http://0.0.0.0:2381",
 		"quota-backend-bytes=8589934592", "heartbeat-interval=250", "election-timeout=5000", "snapshot-count=10000",
 		"tls-min-version=TLS1.3", "force-new-cluster=false", "auth-token=simple",
@@ -96,7 +97,7 @@ func TestEtcdSettings(t *testing.T) {
 		}
 		c.ApplyMemoryLimit(5 << 30)
 		got := fmt.Sprintln(c.ID, c.Join, c.PeerURL(), c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Clients, c.ForPeers(), c.CertAuth)
-		want := "2 true https://10.0.0.2:2380 https://127.0.0.1:2380,https://0.0.0.0:2380 " +
+		want := "2 true https://10.0.0.2:2380 https://127.0.0.1:2380,https://10.0.0.2:2380 " +
 			"[{127.0.0.1:2379 --listen-client-urls false} {10.0.0.2:2379 --listen-client-urls true}] " +
 			"[{0.0.0.0:2381 --listen-metrics-urls false}] {c k ca} {c2 k2 ca2} cn\n"
 		if got != want || c.MaxDataBytes != 2<<30 || c.MinTLS != tls.VersionTLS13 || c.ElectionTimeout() != 10*time.Second ||
@@ -149,15 +150,18 @@ func TestEtcdRefusals(t *testing.T) {
 		`--force-new-cluster="false"`:                 "must be true or false",
 		"--max-foo=1":                                 "unknown flag --max-foo",
 		"--peer-cert-allowed-nc=etcd":                 "unknown flag --peer-cert-allowed-nc",
-		"grpc-proxy start":                            "unexpected argument",
-		"--auto-tls --wal-dir=/wal":                   "as files), --wal-dir (the WAL",
+		"grpc-proxy start":                            "etcd's own binary",
+		"gateway start":                               "etcd's own binary",
+		"status":                                      "unexpected argument",
+		"--auto-tls --wal-dir=/wal":                   "without it; cannot honor --wal-dir (the WAL",
 		"--peer-cert-allowed-cn=etcd":                 "cannot honor",
 		"--client-cert-allowed-hostname=a":            "cannot honor",
 		"--client-crl-file=crl":                       "cannot honor",
 		"--config=etcd.yaml":                          "cannot honor --config",
 		"--discovery-srv=example.com":                 "cannot honor",
 		"--auth-token=jwt,ttl=10m":                    "cannot honor",
-		"--listen-client-urls=unix://localhost:1":     "is not http://host:port",
+		"--listen-client-urls=unix://localhost:1":     "is a Unix socket",
+		"--listen-client-urls=localhost:1":            "is not http://host:port",
 		"--listen-client-urls=https://127.0.0.1:2379": "requires --cert-file",
 		https + "--client-cert-auth":                  "requires --trusted-ca-file",
 		https + "--cipher-suites=NONE":                "--cipher-suites",
@@ -236,6 +240,35 @@ func TestEtcdGateway(t *testing.T) {
 		c, err := parseAsEtcd(args)
 		if err != nil || c.GatewayOff != off {
 			t.Errorf("%s: %v, %v", args, c.GatewayOff, err)
+		}
+	}
+}
+
+func TestAllRefusalsAreListed(t *testing.T) {
+	c, err := parseAsEtcd("--typo 1 --auto-tls --wal-dir=w --listen-peer-urls=unix://a:1 --bcrypt-cost=11 --auth-token=a " +
+		"--max-request-bytes=x --max-txn-ops=x --listen-metrics-urls=http://0.0.0.0:2379 --snapshot-count=1")
+	refusals, _ := errors.AsType[Refusals](err)
+	if len(refusals) != 9 || len(c.Ignored) != 1 || c.EtcdDir == "" {
+		t.Errorf("refused %q, ignored %q, directory %q", []string(refusals), c.Ignored, c.EtcdDir)
+	}
+}
+
+func TestOverlappingAddresses(t *testing.T) {
+	for urls, want := range map[string]string{
+		"http://127.0.0.1:1,https://10.0.0.1:1":  "",
+		"http://127.0.0.1:0,https://127.0.0.1:0": "",
+		"http://localhost:1,http://[::1]:1":      "",
+		"http://10.0.0.1:1,https://10.0.0.1:1":   "both http and https",
+		"http://10.0.0.1:1,http://0.0.0.0:1":     "overlap",
+		"http://[::]:1,http://10.0.0.1:1":        "overlap",
+		"http://127.0.0.1:2380":                  "localhost:2380 (--listen-peer-urls)",
+		"http://127.0.0.1:6060":                  "(PONTOON_LISTEN_DEBUG)",
+	} {
+		_, err := parseAsEtcd("--cert-file=c --key-file=k --listen-client-urls="+urls, "PONTOON_LISTEN_DEBUG=localhost:6060")
+		if want != "" {
+			wantUsageError(t, urls, err, want)
+		} else if err != nil {
+			t.Errorf("%s: %v", urls, err)
 		}
 	}
 }

@@ -80,9 +80,3 @@ func settingAsEtcd(name string) string {
 	}
 	return Variable(name)
 }
-
-// etcdAdviceError is an error whose text has passed through EtcdAdvice.
-type etcdAdviceError struct{ error }
-
-func (e etcdAdviceError) Error() string { return EtcdAdvice(e.error.Error()) }
-func (e etcdAdviceError) Unwrap() error { return e.error }

@@ -30,9 +30,8 @@ func (s etcdSettings) number(name string, most uint64) (uint64, error) {
 	return n, nil
 }
 
-// tlsOptions translates the restrictions on TLS. Peers always use TLS 1.3, which satisfies all of them except a lower
-// maximum version.
-func (s etcdSettings) tlsOptions(c *Config) (err error) {
+// tlsVersions translates the range of TLS versions. Peers always use TLS 1.3.
+func (s etcdSettings) tlsVersions(c *Config) (err error) {
 	c.MinTLS, err = tlsutil.GetTLSVersion(s["tls-min-version"])
 	if err != nil {
 		return fmt.Errorf("--tls-min-version: %w", err)
@@ -47,7 +46,11 @@ func (s etcdSettings) tlsOptions(c *Config) (err error) {
 	if c.MaxTLS == tls.VersionTLS12 && s["peer-cert-file"] != "" {
 		return errors.New("cannot honor --tls-max-version=TLS1.2, because peers always use TLS 1.3; remove it")
 	}
+	return nil
+}
 
+// cipherSuites translates --cipher-suites. It needs the result of tlsVersions.
+func (s etcdSettings) cipherSuites(c *Config) (err error) {
 	names := splitList(s["cipher-suites"])
 	if len(names) == 0 || c.MinTLS == tls.VersionTLS13 { // the cipher suites of TLS 1.3 are not configurable
 		return nil
@@ -63,13 +66,11 @@ func (s etcdSettings) tlsOptions(c *Config) (err error) {
 // only values that ask for what it always does are accepted.
 func (s etcdSettings) accessOptions(c *Config) error {
 	// A higher cost would not slow down an attacker, who can brute-force the Argon2id hash of the same password.
-	if _, err := s.number("bcrypt-cost", uint64(bcrypt.DefaultCost)); err != nil {
-		return err
-	}
+	_, costErr := s.number("bcrypt-cost", uint64(bcrypt.DefaultCost))
 	if s["cors"] != "" {
 		c.Warnings = append(c.Warnings, "cross-origin requests are rejected, even from the origins in --cors")
 	}
-	return s.authToken(c)
+	return errors.Join(costErr, s.authToken(c))
 }
 
 // authToken checks --auth-token. Operators choose JWTs to make a login valid on all members and across restarts.
@@ -100,18 +101,9 @@ type EtcdLimits struct {
 
 // requestLimits translates the limits on requests.
 func (s etcdSettings) requestLimits(c *Config) error {
-	requestBytes, err := s.number("max-request-bytes", maxValueLimit)
-	if err != nil {
-		return err
-	}
-	txnOps, err := s.number("max-txn-ops", maxTxnOpsLimit)
-	if err != nil {
-		return err
-	}
-	streams, err := s.number("max-concurrent-streams", math.MaxUint32)
-	if err != nil {
-		return err
-	}
+	requestBytes, requestBytesErr := s.number("max-request-bytes", maxValueLimit)
+	txnOps, txnOpsErr := s.number("max-txn-ops", maxTxnOpsLimit)
+	streams, streamsErr := s.number("max-concurrent-streams", math.MaxUint32)
 
 	c.EtcdLimits = EtcdLimits{
 		RequestBytes: int(requestBytes),
@@ -121,7 +113,7 @@ func (s etcdSettings) requestLimits(c *Config) error {
 	if requestBytes > 0 { // the client URLs also serve the HTTP API
 		c.MaxValueBytes = int64(requestBytes)
 	}
-	return nil
+	return errors.Join(requestBytesErr, txnOpsErr, streamsErr)
 }
 
 // The items of Config.LogOutputs that are not paths.

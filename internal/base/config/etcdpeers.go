@@ -17,15 +17,13 @@ import (
 
 // peerPorts translates the ports for peers, and the certificate for them.
 func (s etcdSettings) peerPorts(c *Config, flags map[string]string) error {
-	urls, err := s.urls("listen-peer-urls")
-	if err != nil {
-		return err
-	}
+	urls, urlsErr := s.urls("listen-peer-urls")
 	flags["listen-peer"] = strings.Join(urls, ",")
 
 	files := Certificate{Cert: s["peer-cert-file"], Key: s["peer-key-file"], CA: s["peer-trusted-ca-file"]}
 	if slices.ContainsFunc(urls, isHTTPS) && files.CA == "" {
-		return errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other")
+		return errors.Join(urlsErr,
+			errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other"))
 	}
 	// A member without an https port still needs the certificate to call the peers that have one.
 	if files.isComplete() {
@@ -33,7 +31,7 @@ func (s etcdSettings) peerPorts(c *Config, flags map[string]string) error {
 		flags["peer-key"] = files.Key
 		flags["peer-ca"] = files.CA
 	}
-	return s.certificate(c, flags, "peer-", urls)
+	return errors.Join(urlsErr, s.certificate(c, flags, "peer-", urls))
 }
 
 // postponeFirstStart gives ID and Cluster provisional values, which package join replaces. With --moved, the operator

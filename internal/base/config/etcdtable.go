@@ -181,7 +181,6 @@ var etcdTable = []etcdSetting{
 	{"peer-client-key-file", "path", "", refused, onePeerCert},
 	{"auth-token-ttl", "number", "300", refused, "logins do not expire; to end a user's logins, change the password"},
 	{"wal-dir", "path", "", refused, "the WAL must be in the data directory; move its files to member/wal there"},
-	{"enable-v2", "bool", "", refused, "keys of the v2 API would be lost; copy those that you need to the v3 API"},
 	{"proxy", "string", "", refused, "there is no proxy mode; connect the clients to the members"},
 	{"config", "path", "", refused, "use --config-file"}, // etcd ignores it, and starts without the file's settings
 
@@ -229,6 +228,7 @@ var etcdTable = []etcdSetting{
 	{"proxy-read-timeout", "number", "", ignored, noProxy},
 	{"proxy-refresh-interval", "number", "", ignored, noProxy},
 	{"proxy-write-timeout", "number", "", ignored, noProxy},
+	{"enable-v2", "bool", "", ignored, noV2 + "; refused during a swap from etcd 3.5, which may have v2 keys"},
 	{"v2-deprecation", "string", "", ignored, noV2},
 	{"cluster-active-size", "number", "", ignored, obsolete},
 	{"cluster-remove-delay", "number", "", ignored, obsolete},

@@ -1,6 +1,7 @@
 // Package host adapts this process to the machine that it runs on.
 //
-//	total.go     how much memory the process may use
+//	total.go     how much memory the process may use, and how much is free
+//	access_*.go  which files it may write
 //	gc.go        how much it uses, and the garbage collector's settings: the heap grows less than it would by default
 //	sysmon.go    fewer wake-ups of the Go runtime's monitor thread
 //	sdnotify.go  notifications to systemd

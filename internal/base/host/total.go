@@ -1,11 +1,11 @@
 package host
 
 import (
+	"fmt"
 	"io/fs"
 	"math"
 	"path"
 	"runtime/debug"
-	"strconv"
 	"strings"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
@@ -31,21 +31,67 @@ func TotalMemory(root fs.FS) int64 {
 // reads only memory.max. But above memory.high, which is MemoryHigh= in a systemd unit, the kernel slows the process
 // down so much that it is of no use.
 func throttleLimit(root fs.FS) uint64 {
-	const mount = "sys/fs/cgroup"
-	limit := uint64(math.MaxInt64)
-	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // missing on systems without control groups
-	for line := range strings.Lines(string(groups)) {
-		group, ok := strings.CutPrefix(strings.TrimSpace(line), "0::") // of version 2; version 1 has no such limit
-		if !ok {
-			continue
-		}
-		for dir := path.Join(mount, group); strings.HasPrefix(dir, mount); dir = path.Dir(dir) {
-			// If the group has no limit, the file is missing or contains "max".
-			text, _ := fs.ReadFile(root, path.Join(dir, "memory.high"))
-			if n, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err == nil {
-				limit = min(limit, n)
-			}
+	limit := int64(math.MaxInt64)
+	for _, dir := range controlGroups(root, "") { // version 1 has no such limit
+		if n, ok := readNumber(root, path.Join(dir, "memory.high"), ""); ok {
+			limit = min(limit, n)
 		}
 	}
-	return limit
+	return uint64(limit)
+}
+
+// memoryLimits describes the limits of control groups in versions 2 and 1.
+var memoryLimits = []struct{ controller, limitFile, usageFile, statPrefix string }{
+	{"", "memory.max", "memory.current", ""},
+	{"", "memory.high", "memory.current", ""},
+	{"memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"},
+}
+
+// FreeMemory returns how many more bytes this process can use before the machine or one of its control groups runs out
+// of memory. The page cache counts as free. The result is known only on Linux. root is the file system at /.
+func FreeMemory(root fs.FS) (free int64, known bool) {
+	availableKiB, known := readNumber(root, "proc/meminfo", "MemAvailable:")
+	free = availableKiB << 10
+	for _, l := range memoryLimits {
+		for _, dir := range controlGroups(root, l.controller) {
+			limit, ok := readNumber(root, path.Join(dir, l.limitFile), "")
+			if !ok {
+				continue
+			}
+			usage, _ := readNumber(root, path.Join(dir, l.usageFile), "")
+			active, _ := readNumber(root, path.Join(dir, "memory.stat"), l.statPrefix+"active_file")
+			inactive, _ := readNumber(root, path.Join(dir, "memory.stat"), l.statPrefix+"inactive_file")
+			free = min(free, limit-max(usage-active-inactive, 0))
+		}
+	}
+	return max(free, 0), known
+}
+
+// controlGroups returns the directories of this process's control group and of those above it. controller selects a
+// hierarchy of version 1, and is empty for version 2.
+func controlGroups(root fs.FS, controller string) (dirs []string) {
+	mount := path.Join("sys/fs/cgroup", controller)
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // missing on systems without control groups
+	for line := range strings.Lines(string(groups)) {
+		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // a number, the controller and the group
+		if len(fields) < 3 || fields[1] != controller {
+			continue
+		}
+		for dir := path.Join(mount, fields[2]); strings.HasPrefix(dir, mount); dir = path.Dir(dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// readNumber returns the number that follows label at the start of a line, and reports whether there is one. If a control
+// group has no limit, its file is missing or contains "max".
+func readNumber(root fs.FS, file, label string) (n int64, ok bool) {
+	text, _ := fs.ReadFile(root, file)
+	for line := range strings.Lines(string(text)) {
+		if _, err := fmt.Sscanf(line, label+"%d", &n); err == nil {
+			return n, true
+		}
+	}
+	return 0, false
 }

@@ -50,3 +50,31 @@ func TestThrottleLimit(t *testing.T) {
 		})
 	}
 }
+
+func TestFreeMemory(t *testing.T) {
+	if _, known := FreeMemory(fstest.MapFS{}); known {
+		t.Error("the free memory is known without /proc")
+	}
+	for want, files := range map[int64]map[string]string{
+		10240: {"pod/app/memory.max": "max", "pod/app/memory.current": "700"},
+		300:   {"pod/app/memory.max": "5000", "pod/memory.max": "1000", "pod/memory.current": "700"},
+		330:   {"memory.max": "1000", "memory.current": "700", "memory.stat": "inactive_file 10\nactive_file 20\n"},
+		0:     {"pod/memory.high": "600", "pod/memory.current": "700"},
+		105: {
+			"memory/old/memory.limit_in_bytes": "800",
+			"memory/old/memory.usage_in_bytes": "700",
+			"memory/old/memory.stat":           "active_file 1\ntotal_active_file 5\n",
+		},
+	} {
+		root := fstest.MapFS{
+			"proc/meminfo":     {Data: []byte("MemFree:   1 kB\nMemAvailable:   10 kB\n")},
+			"proc/self/cgroup": {Data: []byte("4:memory:/old\n0::/pod/app\n")},
+		}
+		for name, text := range files {
+			root["sys/fs/cgroup/"+name] = &fstest.MapFile{Data: []byte(text)}
+		}
+		if got, known := FreeMemory(root); got != want || !known {
+			t.Errorf("%v: %d bytes, want %d", files, got, want)
+		}
+	}
+}

@@ -20,6 +20,16 @@ import (
 // writable by everyone, and the member cannot change that. It also accepts owners and permissions that the file system
 // gives to all files, as some network file systems and those of Windows do.
 func CheckDataDir(dir string) error {
+	return checkDataDir(dir, func() *syscall.Stat_t { return newFile(dir) })
+}
+
+// InspectDataDir is like CheckDataDir, but creates no file. It therefore cannot recognize a file system that gives the
+// same owner and permissions to all files.
+func InspectDataDir(dir string) error {
+	return checkDataDir(dir, func() *syscall.Stat_t { return &syscall.Stat_t{} })
+}
+
+func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 	info, err := os.Stat(dir)
 	above, aboveErr := os.Stat(filepath.Join(dir, "..")) // if dir is a symbolic link, this is the parent of its target
 	if err != nil || aboveErr != nil {
@@ -28,7 +38,6 @@ func CheckDataDir(dir string) error {
 	if stat(info).Dev != stat(above).Dev {
 		return nil
 	}
-	created := func() *syscall.Stat_t { return newFile(dir) }
 	if err := checkOwner(dir, info, created); err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ import (
 type Config struct {
 	SecretFile string
 	config.Certificate
-	Dir      string      // directory for the current certificates; its permissions are 0700
+	Dir      string      // directory for the current certificates, with permissions 0700; if empty, none are stored
 	URI      *url.URL    // identifies this member in certificates that it issues
 	Hosts    []string    // names and IP addresses of this member, for the same certificates
 	ForPeers bool        // the certificate identifies this member to the others
@@ -95,8 +95,10 @@ type certificates struct {
 
 // Open loads an identity from its source, and creates c.Dir if necessary. Errors say what to do.
 func Open(c Config) (*Identity, error) {
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("directory of certificates: %w", err)
+	if c.Dir != "" {
+		if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+			return nil, fmt.Errorf("directory of certificates: %w", err)
+		}
 	}
 	id := &Identity{Config: c, Changed: make(chan struct{}, 1)}
 	return id, id.refresh(time.Now())
@@ -194,7 +196,7 @@ func (id *Identity) refresh(now time.Time) error {
 		}
 	}
 
-	if err := errors.Join(replace(id.pairFile(), next.pair), replace(id.authoritiesFile(), next.authorities)); err != nil {
+	if err := id.store(next); err != nil {
 		return fmt.Errorf("store certificates: %w", err)
 	}
 	id.current.Store(next)
@@ -418,6 +420,14 @@ func (p *certificates) verify(now time.Time, forPeers bool) error {
 
 func (id *Identity) pairFile() string        { return filepath.Join(id.Dir, "member.pem") }
 func (id *Identity) authoritiesFile() string { return filepath.Join(id.Dir, "ca.pem") }
+
+// store writes the certificates to Dir, if that is set.
+func (id *Identity) store(next *certificates) error {
+	if id.Dir == "" {
+		return nil
+	}
+	return errors.Join(replace(id.pairFile(), next.pair), replace(id.authoritiesFile(), next.authorities))
+}
 
 // replace replaces a file atomically.
 func replace(name string, data []byte) error {

@@ -24,11 +24,23 @@ import (
 // OfMember returns the identities of a member for its client port and its peer port, which may be
 // the same. Each is nil if its port has no TLS.
 func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err error) {
+	return ofMember(c, log, Open)
+}
+
+// Inspect is like OfMember, but creates no files.
+func Inspect(c *config.Config, log *zap.Logger) (clients, peers *Identity, err error) {
+	return ofMember(c, log, func(source Config) (*Identity, error) {
+		source.Dir = ""
+		return Open(source)
+	})
+}
+
+func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, error)) (clients, peers *Identity, err error) {
 	open := func(files config.Certificate, dir string) (*Identity, error) {
 		if info, err := os.Stat(files.Key); err == nil && info.Mode().IsRegular() && info.Mode()&0o007 != 0 {
 			log.Warn("every user of this machine can read the private key of a certificate; chmod 600 " + files.Key)
 		}
-		id, err := Open(Config{
+		id, err := load(Config{
 			SecretFile:      c.SecretFile,
 			Certificate:     files,
 			Dir:             filepath.Join(c.DataDir, "tls", dir),
@@ -194,6 +206,20 @@ func (id *Identity) checkName(cert *x509.Certificate) error {
 			"use one that contains the URI %s, or no URI with pontoon://", err, id.URI)
 	}
 	return err
+}
+
+// CheckAsPeer returns an error if members that trust the same authorities would reject the certificate from a member
+// with this peer URL.
+func (id *Identity) CheckAsPeer(url string) error {
+	current := id.current.Load()
+	if err := current.verify(time.Now(), true); err != nil {
+		return err
+	}
+	if checkHosts(current.leaf, []membership.ClusterEntry{{URL: url}}) != nil {
+		return fmt.Errorf("other members would reject the certificate in %s; use one that is valid for a server at %s",
+			id.Cert, membership.Host(url))
+	}
+	return nil
 }
 
 // isForServer reports whether a server may use the certificate. Certificates that are only for clients are common on

@@ -40,6 +40,18 @@ func (r Reserve) DiskFor(state int64) int64 {
 	return r.Resume() + emptyLog + Segment + 2*state + state/2
 }
 
+// Needs is the free disk space that a member needs in order to start with imported data.
+type Needs struct {
+	Now   int64 // to write the first snapshot and the log, and then to accept writes
+	Later int64 // to keep accepting writes, without backups and with the shortest history; at least Now
+}
+
+// NeedsFor returns the needs for data and a history of these sizes.
+func (r Reserve) NeedsFor(data, history int64) Needs {
+	now := int64(r) + emptyLog + data + history
+	return Needs{Now: now, Later: max(now, r.DiskFor(data+MinHistory))}
+}
+
 // maxStateFor is the inverse of DiskFor.
 func (r Reserve) maxStateFor(capacity int64) int64 { return (capacity - r.DiskFor(0)) / 5 * 2 }
 

@@ -25,6 +25,9 @@ type Memory int64
 // MaxData returns the default limit for the data, or 0 if the memory is unknown.
 func (m Memory) MaxData() int64 { return int64(m) * 2 / 5 }
 
+// MemoryFor is the inverse of MaxData.
+func MemoryFor(data int64) int64 { return (data*5 + 1) / 2 }
+
 // MaxState returns the limit for the data and the history together. maxData is the limit for the data, or 0 if there is
 // none. overhead is the size of everything else that stays in the heap. The result is always above maxData, so that a
 // delete of all keys fits in the history.

@@ -25,6 +25,13 @@ type Limits struct {
 	NoSecret bool  // refuse data that required authentication by means other than its users
 }
 
+// TooLargeError says that the data exceeds Limits.Memory.
+type TooLargeError struct{ limit int64 }
+
+func (e TooLargeError) Error() string {
+	return fmt.Sprintf("the data needs more than %d MiB of memory (--max-data-bytes); give all members more memory", e.limit>>20)
+}
+
 // Backup is the content of a file.
 type Backup struct {
 	State        *kv.State
@@ -205,8 +212,7 @@ func readData(tx *bbolt.Tx, limits Limits) (*kv.State, error) {
 			return err
 		}
 		if limits.Memory > 0 && loader.Memory() > limits.Memory {
-			return fmt.Errorf("the data needs more than %d MiB of memory (--max-data-bytes); "+
-				"give all members more memory", limits.Memory>>20)
+			return TooLargeError{limits.Memory}
 		}
 		return nil
 	})

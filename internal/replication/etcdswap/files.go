@@ -103,6 +103,9 @@ func (d Dir) databasePath() (string, error) {
 // LockOut ensures that etcd cannot start on the directory, and that its log stays as it was read. It may be called
 // again after a crash. Between its steps, etcd has no database, so it either fails or applies its whole log again.
 func (d Dir) LockOut() error {
+	if err := d.CheckWritable(); err != nil {
+		return err
+	}
 	path, err := d.databasePath()
 	if err != nil {
 		return err

@@ -119,17 +119,24 @@ func (s *Source) open(d Dir) error {
 	})
 }
 
-// readLog reads the IDs and the last snapshot record, and returns the entries after that snapshot.
-func (s *Source) readLog(d Dir) ([]*raftpb.Entry, error) {
+// readSnapshotRecord sets s.snapshot. It locks no file.
+func (s *Source) readSnapshotRecord(d Dir) error {
 	snapshots, err := wal.ValidSnapshotEntries(zap.NewNop(), d.path(logDir))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if len(snapshots) == 0 {
-		return nil, wal.ErrSnapshotNotFound
+		return wal.ErrSnapshotNotFound
 	}
 	s.snapshot = snapshots[len(snapshots)-1]
+	return nil
+}
 
+// readLog reads the IDs and the last snapshot record, and returns the entries after that snapshot.
+func (s *Source) readLog(d Dir) ([]*raftpb.Entry, error) {
+	if err := s.readSnapshotRecord(d); err != nil {
+		return nil, err
+	}
 	log, err := wal.OpenForRead(zap.NewNop(), d.path(logDir), s.snapshot)
 	if err != nil {
 		return nil, err
@@ -229,7 +236,8 @@ func (s *Source) configuration(meta *bbolt.Bucket, entries []*raftpb.Entry) (rol
 
 	if len(current) == 0 {
 		return nil, errors.New("it does not record the voters, because etcd was older than 3.5, or was killed " +
-			"right after its first start; start etcd 3.5 or later on this directory, and stop it once it has caught up")
+			"right after its first start; while all members run etcd 3.5 or later, run etcdctl member update " +
+			"for any member, with its current peer URL")
 	}
 	return current, nil
 }
@@ -258,7 +266,7 @@ func (s *Source) readMembers(tx *bbolt.Tx, conf roles) error {
 	for _, id := range slices.Sorted(maps.Keys(conf)) {
 		member, err := readMember(tx, id)
 		if err != nil {
-			return fmt.Errorf("member %x: %w; correct it with etcdctl member update or etcdctl member remove", id, err)
+			return invalidMember(id, err)
 		}
 		member.Learner = !conf[id]
 		s.Table.Members = append(s.Table.Members, member)
@@ -270,6 +278,10 @@ func (s *Source) readMembers(tx *bbolt.Tx, conf roles) error {
 			s.Ballot.Member, restartHint)
 	}
 	return s.Table.Check()
+}
+
+func invalidMember(id uint64, err error) error {
+	return fmt.Errorf("member %x: %w; correct it with etcdctl member update or etcdctl member remove", id, err)
 }
 
 func readMember(tx *bbolt.Tx, id uint64) (membership.Member, error) {

@@ -205,6 +205,10 @@ func (s *Starter) initialize(ctx context.Context, j *Joiner) (*membership.Table,
 		return nil, err
 	}
 
+	if s.Cfg.InitialData != "" {
+		s.warnAboutDisk(DiskNeeds(s.Cfg, data))
+	}
+
 	j.Cfg.ClusterToken = token
 	j.MayBootstrap = !s.Cfg.Join
 	j.FindID = s.Cfg.AsEtcd
@@ -255,8 +259,8 @@ func (s *Starter) logData(message string, data *kv.State) {
 		zap.Bool("auth_enabled", data.NeedsToken()))
 }
 
-// importLimits returns the limits that etcd's files must meet for a member with this configuration.
-func importLimits(cfg *config.Config) etcdsnap.Limits {
+// ImportLimits returns the limits that etcd's files must meet for a member with this configuration.
+func ImportLimits(cfg *config.Config) etcdsnap.Limits {
 	return etcdsnap.Limits{
 		Memory:   cfg.MaxDataBytes,
 		NoUsers:  cfg.Secure() && cfg.Insecure,
@@ -266,7 +270,7 @@ func importLimits(cfg *config.Config) etcdsnap.Limits {
 
 // readInitialData reads the file of --initial-data, and raises its revision by cfg.BumpRevision.
 func readInitialData(cfg *config.Config) (*kv.State, error) {
-	data, err := etcdsnap.Read(cfg.InitialData, importLimits(cfg))
+	data, err := etcdsnap.Read(cfg.InitialData, ImportLimits(cfg))
 	if err != nil {
 		return nil, err
 	}

@@ -17,7 +17,6 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/etcdswap"
-	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
 
@@ -78,6 +77,7 @@ func (w *swap) run(ctx context.Context) (*membership.Table, *kv.State, error) {
 		return w.continueAlone(ctx)
 	}
 	if round := w.poll(ctx); round.joined != nil { // this member's data is no longer needed
+		w.warnAboutEstimate()
 		return round.joined, nil, w.lockOut()
 	}
 
@@ -131,23 +131,22 @@ func (w *swap) continueAlone(ctx context.Context) (*membership.Table, *kv.State,
 	return table, data, w.lockOut()
 }
 
-// convert returns etcd's data, or an error if this member cannot store it.
+// convert returns etcd's data, or an error if this member could not serve it.
 func (w *swap) convert() (*kv.State, error) {
+	if err := w.checkSettings(); err != nil {
+		return nil, leftUnchanged(err)
+	}
+
 	own := w.source.Ballot
 	w.Log.Info("reading etcd's data", zap.Uint64("term", own.Term), zap.Uint64("index", own.Index))
-	data, err := w.source.Convert(filepath.Join(w.Disk.SnapshotDir(), "etcd.tmp"), importLimits(w.Cfg))
+	data, err := w.source.Convert(filepath.Join(w.Disk.SnapshotDir(), "etcd.tmp"), ImportLimits(w.Cfg))
 	if err != nil {
 		return nil, err
 	}
 	w.logData("read etcd's data", data)
 
-	free, err := w.Disk.FreeBytes()
-	if err != nil {
-		return nil, err
-	}
-	if needed := data.Memory() + data.History().Bytes() + w.Disk.Reserve; free < needed {
-		return nil, fmt.Errorf("%w: etcd's data was left unchanged, because Pontoon needs %d MiB of free disk space, "+
-			"including --disk-reserve, but only %d MiB are free", storage.ErrRefused, needed>>20, free>>20)
+	if err := w.checkDisk(data); err != nil {
+		return nil, leftUnchanged(err)
 	}
 	return data, nil
 }

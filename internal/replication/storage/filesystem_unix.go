@@ -28,8 +28,7 @@ func (s *Store) statFileSystem() (size, free int64, err error) {
 		return 0, 0, err
 	}
 	size = int64(st.Blocks) * int64(st.Bsize)
-	hasInodes := st.Files == 0 || st.Ffree >= minFreeInodes // some file systems do not count inodes
-	if hasInodes {
+	if hasInodes(&st) {
 		s.noInodesSince.Store(0)
 	} else {
 		now := time.Now().UnixNano()
@@ -39,6 +38,22 @@ func (s *Store) statFileSystem() (size, free int64, err error) {
 		}
 	}
 	return size, int64(st.Bavail) * int64(st.Bsize), nil
+}
+
+func hasInodes(st *syscall.Statfs_t) bool {
+	return st.Files == 0 || st.Ffree >= minFreeInodes // some file systems do not count inodes
+}
+
+// FreeSpace returns how many bytes this process can write to new files in dir.
+func FreeSpace(dir string) (int64, error) {
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(dir, &st); err != nil {
+		return 0, &fs.PathError{Op: "statfs", Path: dir, Err: err}
+	}
+	if !hasInodes(&st) {
+		return 0, nil
+	}
+	return int64(st.Bavail) * int64(st.Bsize), nil
 }
 
 // Contains reports whether dir is on the file system of the data directory, or would be if it were created.

@@ -13,6 +13,8 @@ func (*Store) statFileSystem() (size, free int64, err error) { return 0, 0, erro
 
 func (*Store) Contains(string) bool { return false }
 
+func FreeSpace(string) (int64, error) { return 0, errors.ErrUnsupported }
+
 func hasLessThan(*os.File, int64) bool { return false }
 
 func syncAll() {}

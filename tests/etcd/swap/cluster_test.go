@@ -57,6 +57,7 @@ type member struct {
 	peerURL, clientURL string
 	initialCluster     string
 	initialState       string
+	env                []string         // additional environment variables
 	client             *clientv3.Client // connects only to this member
 }
 
@@ -323,7 +324,9 @@ func (m *member) args() []string {
 // launch starts a binary with the member's flags, and does not wait.
 func (m *member) launch(binary string, flags ...string) {
 	m.cluster.Helper()
-	m.Process = pontoontest.Run(m.cluster.T, exec.Command(binary, append(m.args(), flags...)...))
+	cmd := exec.Command(binary, append(m.args(), flags...)...)
+	cmd.Env = append(os.Environ(), m.env...)
+	m.Process = pontoontest.Run(m.cluster.T, cmd)
 }
 
 // stop is like Process.Stop, but accepts any exit code, because etcd ends by sending the signal to itself again.

@@ -1,0 +1,120 @@
+package etcdswap
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/api/v3/version"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+
+	"pontoon/internal/base/host"
+	"pontoon/internal/base/membership"
+)
+
+// This file has what a member needs to know before it locks etcd out. The methods of Dir in this file neither change nor
+// lock anything in the directory, so a dry run can call them while etcd is running.
+
+// CheckWritable returns an error if this process lacks a permission that it needs during or after the swap.
+func (d Dir) CheckWritable() error {
+	return errors.Join(
+		host.CheckWritable(filepath.Dir(d.path(database))),
+		host.CheckWritable(d.path(logDir)),
+		host.CheckWritable(d.path("pontoon")),
+	)
+}
+
+// Sizes returns the size of etcd's database and that of its log, in bytes.
+func (d Dir) Sizes() (db, log int64, err error) {
+	path, err := d.databasePath()
+	if err != nil {
+		return 0, 0, err
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0, 0, err
+	}
+	segments, err := d.logFiles()
+	for _, name := range segments {
+		if segment, err := os.Stat(filepath.Join(d.path(logDir), name)); err == nil { // etcd deletes old ones
+			log += segment.Size()
+		}
+	}
+	return info.Size(), log, err
+}
+
+// InService reports whether the directory belongs to an etcd that can simply continue if Pontoon does not start. That is
+// not the case after LockOut, or if etcdutl snapshot restore has just created the directory. It must be called before
+// Close.
+func (s *Source) InService() bool {
+	isLockedOut := filepath.Base(s.db.Path()) == filepath.Base(lockedDatabase)
+	hadLeader := s.Ballot.Term > 1 // etcdutl writes term 1, and each election raises it
+	return hadLeader && !isLockedOut
+}
+
+// CheckV2 returns an error if an etcd with --enable-v2 may have stored keys outside its database.
+func (s *Source) CheckV2() error {
+	if !s.version.LessThan(version.V3_6) { // it does not start with such keys
+		return nil
+	}
+	return errors.New("cannot honor --enable-v2: etcd 3.5 may have keys in its v2 API, and they would be lost; " +
+		"list them with ETCDCTL_API=2 etcdctl ls, copy those that you need to the v3 API, and remove the setting")
+}
+
+// InspectSnapshot applies those checks of Open, Convert and CheckV2 that need neither the keys nor the end of the log.
+// path is an intact file from etcdctl snapshot save, which takes the place of the directory's database. The result is
+// etcd's member list without the roles. The error has one line for each problem.
+func (d Dir) InspectSnapshot(path string, enableV2 bool) (members []membership.Member, err error) {
+	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout})
+	if err != nil {
+		return nil, err
+	}
+	defer db.Close() // it was only read
+
+	err = db.View(func(tx *bbolt.Tx) (err error) {
+		meta := tx.Bucket(schema.Meta.Name())
+		if meta == nil || tx.Bucket(schema.Members.Name()) == nil {
+			return errors.New("it has no member list; create the snapshot from etcd, with etcdctl snapshot save")
+		}
+		members, err = listedMembers(tx)
+		return errors.Join(err, d.inspectMeta(meta, enableV2))
+	})
+	return members, errors.Join(err, checkAlarms(path))
+}
+
+// inspectMeta checks etcd's version, and that the voters are recorded.
+func (d Dir) inspectMeta(meta *bbolt.Bucket, enableV2 bool) error {
+	s := &Source{}
+	if err := s.readVersion(meta); err != nil {
+		return err
+	}
+	if meta.Get(schema.MetaConfStateName) == nil { // after an upgrade from 3.4, only the log may record the voters
+		if err := s.readSnapshotRecord(d); err != nil {
+			return fmt.Errorf("could not read the log in %s: %w", d.path(logDir), err)
+		}
+	}
+	_, err := s.configuration(meta, nil)
+	if enableV2 {
+		err = errors.Join(err, s.CheckV2())
+	}
+	return err
+}
+
+func listedMembers(tx *bbolt.Tx) (members []membership.Member, err error) {
+	err = tx.Bucket(schema.Members.Name()).ForEach(func(key, _ []byte) error {
+		id, err := strconv.ParseUint(string(key), 16, 64)
+		if err != nil {
+			return err
+		}
+		member, err := readMember(tx, id)
+		if err != nil {
+			return invalidMember(id, err)
+		}
+		members = append(members, member)
+		return nil
+	})
+	return members, err
+}

@@ -1,0 +1,43 @@
+package etcdswap
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+func TestInService(t *testing.T) {
+	d := newEtcdFiles().write(t)
+	for _, want := range []bool{true, false} {
+		s, err := d.Open()
+		must(t, err)
+		if s.InService() != want {
+			t.Errorf("with %s, InService is not %v", s.db.Path(), want)
+		}
+		must(t, d.LockOut())
+		must(t, s.Close())
+	}
+}
+
+// All cases have --enable-v2.
+func TestInspectSnapshot(t *testing.T) {
+	corrupt := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 0xb, Alarm: pb.AlarmType_CORRUPT}
+	for want, change := range map[string]func(*etcdFiles){
+		"<nil>":                     func(*etcdFiles) {},
+		"would be lost":             func(f *etcdFiles) { delete(f.buckets["meta"], "storageVersion") },
+		"format of etcd 3.8.0":      func(f *etcdFiles) { f.buckets["meta"]["storageVersion"] = "3.8.0" },
+		"CORRUPT alarm":             func(f *etcdFiles) { f.stored = append(f.stored, &pb.InternalRaftRequest{Alarm: corrupt}) },
+		"must start with http":      func(f *etcdFiles) { f.buckets["members"]["b"] = `{"peerURLs":["unix://two:0"]}` },
+		"run etcdctl member update": func(f *etcdFiles) { f.buckets["meta"]["confState"] = "{}" },
+	} {
+		f := newEtcdFiles()
+		f.buckets["meta"]["storageVersion"] = "3.6.0"
+		change(f)
+		d := f.write(t)
+		if _, err := d.InspectSnapshot(d.path(database), true); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package join
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/space"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/storage"
+)
+
+// This file has the checks that a member runs before it locks etcd out. The dry run calls the exported ones.
+
+func leftUnchanged(err error) error {
+	return fmt.Errorf("%w: etcd's data was left unchanged: %w", storage.ErrRefused, err)
+}
+
+// etcdCanContinue reports whether etcd could be started again instead of this member. It cannot once a peer has shown that
+// Pontoon's cluster exists, even if the first attempt to join that cluster has failed.
+func (w *swap) etcdCanContinue() bool { return w.source.InService() && w.joiner.OwnCluster == 0 }
+
+// canBePostponed reports whether the operator can keep using etcd while fixing a problem. Otherwise, a refusal would
+// prolong an outage, so the member refuses only what keeps it from starting at all.
+func (w *swap) canBePostponed() bool { return w.etcdCanContinue() && !w.Cfg.ForceNewCluster }
+
+// checkSettings returns an error if the settings do not suit etcd's version or its member list.
+func (w *swap) checkSettings() (err error) {
+	if w.Cfg.EnableV2 && w.etcdCanContinue() {
+		err = w.source.CheckV2()
+	}
+	if w.canBePostponed() {
+		err = errors.Join(err, CheckPeerSettings(w.Cfg, w.Call.Identity, w.Cfg.PeerURL(), w.source.Table.Members))
+	}
+	return err
+}
+
+// CheckPeerSettings returns an error if the member with the peer URL url could not communicate with the other members.
+// members includes that member. id is its identity for peers, or nil.
+func CheckPeerSettings(cfg *config.Config, id *identity.Identity, url string, members []membership.Member) error {
+	usesTLS := func(m membership.Member) bool { return strings.HasPrefix(cmp.Or(m.PeerURLs...), "https:") }
+	switch {
+	case len(members) == 1:
+		return nil
+	case !cfg.ListensWithSchemeOf(url):
+		return fmt.Errorf("no URL in --listen-peer-urls has the scheme of this member's peer URL %s; "+
+			"fix --listen-peer-urls, or change the peer URL with etcdctl member update", url)
+	case !slices.ContainsFunc(members, usesTLS):
+		return nil
+	case id == nil:
+		return errors.New("another member has an https peer URL, which requires --peer-cert-file, --peer-key-file " +
+			"and --peer-trusted-ca-file")
+	}
+	return id.CheckAsPeer(url)
+}
+
+// DiskNeeds returns the free space that a member needs for imported data. etcd's files provide none of that space,
+// because only the operator deletes them.
+func DiskNeeds(cfg *config.Config, data *kv.State) space.Needs {
+	return space.Reserve(cfg.DiskReserve).NeedsFor(data.Memory(), data.History().Bytes())
+}
+
+// CheckFreeSpace returns the number of bytes that are free in dir, and an error if that is less than needed.
+func CheckFreeSpace(dir string, needed int64) (free int64, err error) {
+	free, err = storage.FreeSpace(dir)
+	if err == nil && free < needed {
+		err = fmt.Errorf("the member needs %d MiB of free disk space, including --disk-reserve, but only %d MiB are free; "+
+			"free some space (bytes or inodes), or enlarge the volume", (needed+1<<20-1)>>20, free>>20)
+	}
+	return free, err
+}
+
+// checkDisk returns an error if the disk is too small for data.
+func (w *swap) checkDisk(data *kv.State) error {
+	needs := DiskNeeds(w.Cfg, data)
+	required := needs.Later
+	if !w.canBePostponed() {
+		required = needs.Now
+		w.warnAboutDisk(needs)
+	}
+	_, err := CheckFreeSpace(w.Disk.Dir, required)
+	return err
+}
+
+// warnAboutEstimate is like warnAboutDisk, for a member that joins without reading etcd's data. The size of etcd's
+// database stands in for that of the data.
+func (w *swap) warnAboutEstimate() {
+	size, _, _ := w.dir.Sizes() // LockOut reports the same errors
+	w.warnAboutDisk(space.Reserve(w.Cfg.DiskReserve).NeedsFor(size, 0))
+}
+
+// warnAboutDisk logs a warning if the disk lacks the space that the member will need later.
+func (s *Starter) warnAboutDisk(needs space.Needs) {
+	if _, err := CheckFreeSpace(s.Disk.Dir, needs.Later); err != nil {
+		s.Log.Warn("disk space is short: writes may be rejected once the log has grown", zap.Error(err))
+	}
+}

@@ -1,0 +1,83 @@
+package swap
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/etcdutl/v3/snapshot"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/space"
+	"pontoon/internal/replication/storage"
+	"pontoon/tests/internal/harness"
+)
+
+// tightDisk returns a variable with which a member has the disk space to start, but not the space that it needs later.
+// The two differ by a segment and 1/16 of the reserve; the free space is in the middle.
+func (c *cluster) tightDisk() string {
+	free, err := storage.FreeSpace(c.TempDir())
+	harness.Must(c, err)
+	return fmt.Sprint("PONTOON_DISK_RESERVE=", (free-5*space.Segment/2)/33*32)
+}
+
+func TestFailuresComeBeforeLockout(t *testing.T) {
+	c := newCluster(t)
+	c.create(1)
+	m := c.members[0]
+	m.stop()
+	busy, err := net.Listen("tcp", "127.0.0.1:0")
+	harness.Must(t, err)
+	defer busy.Close()
+
+	for variable, want := range map[string]string{
+		"ETCD_LISTEN_CLIENT_HTTP_URLS=http://" + busy.Addr().String(): "address already in use",
+		"ETCD_LISTEN_METRICS_URLS=http://" + busy.Addr().String():     "address already in use",
+		"PONTOON_AUDIT_LOG=" + t.TempDir():                            "audit log",
+		c.tightDisk():                                                 "free disk space",
+	} {
+		m.env = []string{variable}
+		m.launch(c.pontoon)
+		if code := m.Wait(); code != 1 || !strings.Contains(m.Stderr(), want) {
+			t.Fatalf("with %s, the exit code is %d; want an error with %q", variable, code, want)
+		}
+		if info, err := os.Stat(filepath.Join(m.dir, "member/snap/db")); err != nil || info.IsDir() {
+			t.Fatalf("with %s, etcd is locked out: %v", variable, err)
+		}
+	}
+	m.env = nil
+	start(c.etcd, m)
+}
+
+// If etcd cannot simply continue, a member only warns about the disk space that it will need later.
+func TestLaterSpaceNeverProlongsOutage(t *testing.T) {
+	const warning = "disk space is short"
+	c := startEtcd(t)
+	first := c.members[0]
+	first.swap()
+	first.waitForLog("waiting until a majority")
+	first.Kill()
+	first.env = []string{c.tightDisk()}
+	first.launch(c.pontoon)
+	first.waitForLog(warning)
+	c.members[1].swap()
+	first.waitReady()
+
+	last := c.members[2]
+	last.env = []string{c.tightDisk()}
+	last.waitForEtcdExit()
+	last.launch(c.pontoon)
+	last.waitForLog(warning)
+	last.waitReady()
+
+	file := filepath.Join(t.TempDir(), "snapshot.db")
+	_, err := snapshot.NewV3(zap.NewNop()).Save(t.Context(), first.clientConfig("", ""), file)
+	harness.Must(t, err)
+	first.env = []string{c.tightDisk()}
+	first.restore(file)
+	first.waitForLog(warning)
+	first.waitForLog("waiting until a majority")
+}
