@@ -318,10 +318,17 @@ func (f *sourceFlags) find(c *cobra.Command, name string) (*backup.Source, error
 
 func verifyCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:                   "verify FILE|DIR",
-		Short:                 "check that a backup or an etcd snapshot is complete and can be restored (needs no cluster)",
-		Example:               "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -",
-		Args:                  oneArg,
+		Use:   "verify FILE|DIR [-- etcd flags]",
+		Short: "check a backup or an etcd snapshot, or whether Pontoon can replace a running etcd",
+		Long:  verifyHelp,
+		Example: "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -\n" +
+			"  pontoon verify snapshot.db -- --config-file /etc/etcd/etcd.yaml",
+		Args: func(c *cobra.Command, args []string) error {
+			if isDryRun(c) {
+				return nil
+			}
+			return oneArg(c, args)
+		},
 		DisableFlagsInUseLine: true,
 	}
 	x := newCall(c)
@@ -329,6 +336,9 @@ func verifyCommand() *cobra.Command {
 	secretFile := c.Flags().String("secret-file", "",
 		"check the signatures of scheduled backups with the cluster secret in this `file` (variable: PONTOON_SECRET_FILE)")
 	c.RunE = runE(func(c *cobra.Command) error {
+		if isDryRun(c) {
+			return dryRunSwap(x)
+		}
 		if err := fromEnvironment(c, "secret-file"); err != nil {
 			return err
 		}

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"errors"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"pontoon/internal/cli/dryrun"
+)
+
+const verifyHelp = `Check that a backup or an etcd snapshot is complete and can be restored. This needs no cluster.
+
+With -- after a snapshot, do a dry run of the swap instead: check whether Pontoon can replace the etcd member on
+this machine. Put etcd's flags after the --; ETCD_* variables and --config-file work too. Run it on each member's
+machine, as the user that runs etcd. etcd can keep serving: the dry run opens no port, creates no file, and stops
+reading if the data does not fit into half of the free memory. The exit code is 0 only if the swap can go ahead.`
+
+// isDryRun reports whether the arguments of pontoon verify are a file, "--", and any number of etcd's flags.
+func isDryRun(c *cobra.Command) bool { return c.ArgsLenAtDash() == 1 }
+
+// dryRunSwap prints the report of a dry run, and returns an error unless the swap can go ahead.
+func dryRunSwap(x *call) error {
+	ctx := x.Context()
+	args := x.Flags().Args()
+	done := make(chan *dryrun.Report, 1)
+	go func() { done <- dryrun.Run(ctx, args[0], args[1:], os.Environ(), dryrun.MeasureMemory()) }()
+
+	select {
+	case <-ctx.Done(): // reading cannot be interrupted, but it leaves nothing to clean up
+		return errors.New("the dry run was interrupted")
+	case report := <-done:
+		if err := x.print(report, report.String()); err != nil {
+			return err
+		}
+		if report.Verdict != dryrun.GoAhead {
+			return errors.New("do not swap this member yet")
+		}
+		return nil
+	}
+}

@@ -1,0 +1,198 @@
+// Package dryrun reports whether Pontoon can replace the etcd member on this machine. It calls the checks of a starting
+// member, with a snapshot in place of etcd's database.
+//
+// etcd keeps serving in the meantime. So a dry run opens no port, creates no file, locks none of etcd's files, and uses
+// only part of the free memory.
+package dryrun
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/host"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/frontend/backup"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/replication/etcdswap"
+	"pontoon/internal/replication/join"
+)
+
+// run is a dry run in progress.
+type run struct {
+	Report
+	snapshot string // path
+	memory   Memory
+	cfg      config.Config
+	dir      etcdswap.Dir
+}
+
+// Run checks the member that has these flags and environment variables of etcd. snapshot is the path of a file from
+// etcdctl snapshot save.
+func Run(ctx context.Context, snapshot string, flags, environ []string, memory Memory) *Report {
+	r := &run{snapshot: snapshot, memory: memory}
+	r.Verdict = GoAhead
+	if r.readSettings(flags, environ) {
+		r.checkMember(ctx)
+	} else {
+		add(&r.NotChecked, "everything else, because it depends on the settings")
+	}
+	if len(r.Refused) > 0 || len(r.Problems) > 0 {
+		r.Verdict = Refused
+	}
+	return &r.Report
+}
+
+// readSettings sets r.cfg, and reports whether the other checks can use it.
+func (r *run) readSettings(flags, environ []string) bool {
+	var err error
+	r.cfg, err = config.Parse(append([]string{"etcd"}, flags...), environ)
+	if refusals, ok := errors.AsType[config.Refusals](err); ok {
+		r.Refused = refusals
+	} else {
+		r.check(err)
+	}
+
+	r.Ignored = r.cfg.Ignored
+	for _, warning := range r.cfg.Warnings {
+		if !strings.HasPrefix(warning, config.IgnoredWarning) {
+			r.warn(warning)
+		}
+	}
+	r.dir = etcdswap.Dir(r.cfg.EtcdDir)
+	return r.dir != ""
+}
+
+func (r *run) checkMember(ctx context.Context) {
+	r.cfg.ApplyMemoryLimit(r.memory.Limit)
+	hasDirectory := r.checkDirectory()
+	peerID := r.checkEnvironment(ctx)
+
+	data, isIntact := r.readData()
+	if isIntact {
+		r.checkCluster(peerID)
+	} else {
+		add(&r.NotChecked, "etcd's version, members and alarms, because the snapshot was refused")
+	}
+	r.reportMemory(data)
+	if hasDirectory && data != nil {
+		r.checkDisk(data)
+	} else {
+		add(&r.NotChecked, "the disk space, which depends on the data and on its directory")
+	}
+
+	r.NotChecked = append(r.NotChecked,
+		"whether the ports can be opened, etcd's log, and changes after the snapshot; "+
+			"the swap checks them before it locks etcd out",
+		"the other members, and the connections to them; repeat this command on each machine",
+		"whether your clients depend on something that differs from etcd; see docs/etcd.md")
+	add(&r.NotChecked, "the user and the limits of etcd's service; this report is for user %d and the limits of this process",
+		os.Geteuid())
+}
+
+// check records each line of err as a problem, and reports whether err is nil.
+func (r *run) check(err error) bool {
+	if err != nil {
+		r.Problems = append(r.Problems, items(err.Error())...)
+	}
+	return err == nil
+}
+
+func (r *run) warn(text string) { r.Warnings = append(r.Warnings, items(text)...) }
+
+// items returns the lines of a member's message, with the names of etcd's settings.
+func items(message string) (lines []string) {
+	for line := range strings.Lines(message) {
+		lines = append(lines, config.EtcdAdvice(strings.TrimPrefix(strings.TrimSpace(line), "usage: ")))
+	}
+	return lines
+}
+
+// checkDirectory checks the data directory, and reports whether it has etcd's data.
+func (r *run) checkDirectory() bool {
+	path := r.cfg.FlagDataDir()
+	hasOwnData := config.LocateData(path) != path
+	pending, err := r.dir.Pending(hasOwnData)
+	switch {
+	case err != nil:
+		r.check(err)
+	case hasOwnData:
+		add(&r.Problems, "the member in %s already runs Pontoon", path)
+	case !pending:
+		add(&r.Problems, "%s contains no data from etcd; run this command on the member's machine, "+
+			"with all of etcd's flags and variables", path)
+	default:
+		if !r.check(errors.Join(identity.InspectDataDir(path), r.dir.CheckWritable())) {
+			add(&r.Problems, "before you change an owner or permissions, check that etcd runs as user %d; "+
+				"if it does not, repeat this command as etcd's user instead", os.Geteuid())
+		}
+	}
+	return pending
+}
+
+// checkEnvironment checks the open-file limit, and the files that the settings name. It returns the member's identity
+// for peers, or nil.
+func (r *run) checkEnvironment(ctx context.Context) *identity.Identity {
+	var logged strings.Builder
+	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "message", ConsoleSeparator: " "})
+	log := zap.New(zapcore.NewCore(encoder, zapcore.AddSync(&logged), zap.WarnLevel))
+
+	_, _, err := conns.Limits(&r.cfg, log)
+	r.check(err)
+	_, peerID, err := identity.Inspect(&r.cfg, log)
+	r.check(err)
+	r.warn(logged.String())
+
+	for _, file := range append([]string{r.cfg.AuditLog}, r.cfg.LogOutputs...) {
+		if file != "" && file != config.Stderr && file != config.Stdout {
+			r.check(host.CheckWritable(file))
+		}
+	}
+	if r.check(backup.CheckFlags(ctx, &r.cfg)) {
+		r.checkBackupDir()
+	}
+	return peerID
+}
+
+// checkBackupDir only warns, because a member serves its clients even if its backups fail.
+func (r *run) checkBackupDir() {
+	switch dir := r.cfg.BackupDir; {
+	case backup.InBucket(dir):
+		add(&r.NotChecked, "whether %s accepts backups", dir)
+	case dir != "" && dir != r.cfg.DefaultBackupDir():
+		if err := host.CheckWritable(dir); err != nil {
+			r.warn("backups would fail: " + err.Error())
+		}
+	}
+}
+
+// checkCluster checks what the snapshot says about etcd's cluster. The snapshot may come from any member, so only the
+// name identifies this one.
+func (r *run) checkCluster(peerID *identity.Identity) {
+	members, err := r.dir.InspectSnapshot(r.snapshot, r.cfg.EnableV2)
+	if err != nil {
+		for _, problem := range items(err.Error()) {
+			add(&r.Problems, "etcd's data: %s", problem)
+		}
+	}
+	if r.cfg.ForceNewCluster && len(members) > 1 {
+		add(&r.Refused, "--force-new-cluster is only for a cluster that has lost its majority; remove it")
+	}
+
+	named := slices.DeleteFunc(slices.Clone(members), func(m membership.Member) bool { return m.Name != r.cfg.Name })
+	switch {
+	case len(named) != 1:
+		add(&r.Warnings, "the snapshot has %d members named %q, so the peer URL was not compared with the settings; "+
+			"check --name, and that the snapshot is from this cluster", len(named), r.cfg.Name)
+	case peerID != nil || !r.cfg.PeerTLS(): // otherwise the certificate is already listed as a problem
+		r.check(join.CheckPeerSettings(&r.cfg, peerID, cmp.Or(named[0].PeerURLs...), members))
+	}
+}

@@ -1,0 +1,150 @@
+//go:build unix
+
+package dryrun
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// pretendEtcd fills the current directory with the files of member a, which has 1.5 MiB of data. Like a running etcd, it
+// holds the lock on the database and a client port. It returns the member's flags.
+func pretendEtcd(t *testing.T) string {
+	const database = "data/member/snap/db"
+	state := kv.NewClusterState()
+	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key", Value: make([]byte, 3<<19)}}}, nil)
+	file, err := etcdsnap.New(state, false, func() error { return nil })
+	must(t, err)
+	var content bytes.Buffer
+	must(t, file.Write(&content))
+	must(t, os.MkdirAll(filepath.Dir(database), 0o700))
+	must(t, os.WriteFile(database, content.Bytes()[:content.Len()-sha256.Size], 0o600))
+
+	db, err := bbolt.Open(database, 0o600, &bbolt.Options{NoSync: true})
+	must(t, err)
+	t.Cleanup(func() { must(t, db.Close()) })
+	must(t, db.Update(func(tx *bbolt.Tx) error {
+		members, err := tx.CreateBucketIfNotExists([]byte("members"))
+		must(t, err)
+		must(t, members.Put([]byte("a"), []byte(`{"name":"a","peerURLs":["https://a:2380"]}`)))
+		must(t, members.Put([]byte("b"), []byte(`{"name":"b","peerURLs":["https://b:2380"]}`)))
+		return tx.Bucket([]byte("meta")).Put([]byte("confState"), []byte(`{"voters":[10,11]}`))
+	}))
+	content.Reset()
+	must(t, db.View(func(tx *bbolt.Tx) error {
+		_, err := tx.WriteTo(&content)
+		return err
+	}))
+	sum := sha256.Sum256(content.Bytes())
+	must(t, os.WriteFile("snapshot.db", append(content.Bytes(), sum[:]...), 0o600))
+
+	port, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { must(t, port.Close()) })
+	writeCertificate(t, "a.pem", x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+	return "--name=a --data-dir=data --log-outputs=etcd.log --listen-peer-urls=https://0.0.0.0:2380 " +
+		"--listen-client-urls=http://" + port.Addr().String() + peerFiles("a.pem")
+}
+
+func peerFiles(name string) string {
+	return fmt.Sprintf(" --peer-cert-file=%s --peer-key-file=%[1]s --peer-trusted-ca-file=%[1]s ", name)
+}
+
+// writeCertificate writes a self-signed certificate for the host a, with its key.
+func writeCertificate(t *testing.T, name string, usages ...x509.ExtKeyUsage) {
+	public, private, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), DNSNames: []string{"a"}, ExtKeyUsage: usages}
+	cert, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	must(t, err)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	must(t, err)
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})
+	text = append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+	must(t, os.WriteFile(name, text, 0o600))
+}
+
+// wantNoChanges fails the test if f changes anything below the current directory, even a file that it deletes again.
+func wantNoChanges(t *testing.T, f func()) {
+	old := time.Unix(1e9, 0)
+	must(t, filepath.Walk(".", func(path string, _ fs.FileInfo, _ error) error { return os.Chtimes(path, old, old) }))
+	f()
+	must(t, filepath.Walk(".", func(path string, info fs.FileInfo, err error) error {
+		if err == nil && !info.ModTime().Equal(old) {
+			t.Errorf("%s was changed", path)
+		}
+		return err
+	}))
+}
+
+func TestRun(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("TMPDIR", ".")
+	flags := pretendEtcd(t)
+	writeCertificate(t, "server.pem", x509.ExtKeyUsageServerAuth)
+	must(t, os.CopyFS("shared", os.DirFS("data")))
+	must(t, os.Chmod("shared", 0o777))
+
+	for _, c := range []struct {
+		flags, variable, snapshot string
+		free                      int64
+		verdict                   Verdict
+		want                      string // a regular expression
+	}{
+		{verdict: GoAhead, want: "keys: 1.*needed: 2 MiB.*available: 410 MiB.*limit: 1024 MiB.*needed: 197 MiB"},
+		{variable: "ETCD_MAX_WALS=1", verdict: GoAhead, want: "--max-wals: one snapshot"},
+		{variable: "PONTOON_AUDIT_LOG=audit", verdict: GoAhead},
+		{variable: "PONTOON_BACKUP_DIR=no/backups", verdict: GoAhead, want: "backups would fail"},
+		{flags: "--quota-backend-bytes=1700000", verdict: GoAhead, want: "95% of its limit"},
+		{free: overhead + 2<<20, verdict: Unknown, want: "more than the 1 MiB"},
+		{free: overhead, verdict: Unknown},
+		{flags: "--quota-backend-bytes=1", verdict: Refused, want: "more than 1 MiB.*needed: 2 MiB"},
+		{flags: "--typo --auto-tls --enable-v2", verdict: Refused, want: "--typo.*--auto-tls.*would be lost.*keys: 1"},
+		{flags: "--config-file=none", verdict: Refused, want: "everything else"},
+		{flags: "--listen-metrics-urls=http://localhost:2380", verdict: Refused, want: "overlap"},
+		{flags: "--data-dir=none", verdict: Refused, want: "no data from etcd"},
+		{flags: "--data-dir=shared", verdict: Refused, want: "chmod 700"},
+		{flags: "--name=b", verdict: Refused, want: "valid for a server at b"},
+		{flags: "--listen-peer-urls=http://0.0.0.0:2380", verdict: Refused, want: "has the scheme"},
+		{flags: peerFiles("server.pem"), verdict: Refused, want: "clientAuth"},
+		{flags: peerFiles("none.pem"), verdict: Refused, want: "none.pem"},
+		{variable: "PONTOON_AUDIT_LOG=no/audit", verdict: Refused, want: "cannot write to no/audit"},
+		{variable: "PONTOON_DISK_RESERVE=1000000GiB", verdict: Refused, want: "free disk space"},
+		{snapshot: "data/member/snap/db", verdict: Refused, want: "has no checksum"},
+	} {
+		wantNoChanges(t, func() {
+			environ := []string{c.variable, "PONTOON_DISK_RESERVE=0"} // the first value counts
+			memory := Memory{Limit: 1 << 30, Free: cmp.Or(c.free, 1<<30)}
+			report := Run(t.Context(), cmp.Or(c.snapshot, "snapshot.db"), strings.Fields(flags+c.flags), environ, memory)
+			if report.Verdict != c.verdict || !regexp.MustCompile("(?s)"+c.want).MatchString(report.String()) {
+				t.Errorf("%+v:\n%s", c, report)
+			}
+		})
+	}
+}
