@@ -6,21 +6,22 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/space"
-	"pontoon/internal/replication/storage"
 	"pontoon/tests/internal/harness"
 )
 
 // tightDisk returns a variable with which a member has the disk space to start, but not the space that it needs later.
 // The two differ by a segment and 1/16 of the reserve; the free space is in the middle.
 func (c *cluster) tightDisk() string {
-	free, err := storage.FreeSpace(c.TempDir())
-	harness.Must(c, err)
+	var disk syscall.Statfs_t
+	harness.Must(c, syscall.Statfs(c.TempDir(), &disk))
+	free := int64(disk.Bavail) * int64(disk.Bsize)
 	return fmt.Sprint("PONTOON_DISK_RESERVE=", (free-5*space.Segment/2)/33*32)
 }
 
