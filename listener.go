@@ -130,8 +130,8 @@ func (s *server) listenEtcd() ([]net.Listener, error) {
 	return conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.log)
 }
 
-// tryEtcdPorts returns an error if the ports of etcd's API cannot be opened. It closes them again, because etcd's clients
-// move to another member only if a member that is still waiting for its cluster refuses their connections.
+// tryEtcdPorts returns an error if the ports of etcd's API cannot be opened. It closes them again, because the member
+// may have to wait for its cluster, and etcd's clients move to another member only if their connections are refused.
 func (s *server) tryEtcdPorts() error {
 	listeners, err := s.listenEtcd()
 	for _, l := range listeners {

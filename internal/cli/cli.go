@@ -206,8 +206,8 @@ start if it cannot honor one that affects security or data. Use PONTOON_* variab
 such as PONTOON_BACKUP_DIR, or PONTOON_LISTEN_CLIENT for the console and the whole HTTP API.
 
 If the data directory is from etcd 3.5 to 3.7 or from etcdutl snapshot restore, the member continues with its data,
-once a majority of the members run Pontoon. pontoon verify checks this beforehand, while etcd is running. See
-docs/move-from-etcd.md for the steps and the way back.
+once a majority of the members run Pontoon. Do a dry run with pontoon verify first, while etcd is still running. See
+docs/move-from-etcd.md for the steps and how to go back.
 
 Commands such as pontoon status, history, undo and backup work at the member's client URL, with the
 flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user. See docs/etcd.md for details.

@@ -9,12 +9,14 @@ import (
 	"pontoon/internal/cli/dryrun"
 )
 
-const verifyHelp = `Check that a backup or an etcd snapshot is complete and can be restored. This needs no cluster.
+const verifyHelp = `Check that a backup or an etcd snapshot is complete and can be restored. No cluster is needed.
 
-With -- after a snapshot, do a dry run of the swap instead: check whether Pontoon can replace the etcd member on
-this machine. Put etcd's flags after the --; ETCD_* variables and --config-file work too. Run it on each member's
-machine, as the user that runs etcd. etcd can keep serving: the dry run opens no port, creates no file, and stops
-reading if the data does not fit into half of the free memory. The exit code is 0 only if the swap can go ahead.`
+If the snapshot's name is followed by --, the command instead does a dry run of the swap: it checks whether Pontoon
+can replace the etcd member on this machine. Put etcd's flags after the --; ETCD_* variables and --config-file work
+too. Run the command on each member's machine, as the user that runs etcd.
+
+You can leave etcd running: the dry run opens no ports, creates no files, and stops reading if the data needs more
+than half of the free memory. The exit code is 0 only if the swap can go ahead.`
 
 // isDryRun reports whether the arguments of pontoon verify are a file, "--", and any number of etcd's flags.
 func isDryRun(c *cobra.Command) bool { return c.ArgsLenAtDash() == 1 }

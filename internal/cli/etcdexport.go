@@ -21,13 +21,13 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// exportForEtcd writes the data of a stopped member to a new file, in the format of etcd's snapshots. The entire log
-// counts, because a member learns only afterward that an entry was committed.
+// exportForEtcd writes the data of a stopped member to a new file in etcd's snapshot format. It applies the entire log,
+// because the member may have stopped before learning that an entry was committed.
 func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 	if name == "" || name == "-" {
-		return errors.New("--etcd-snapshot needs the name of a file")
+		return errors.New("--etcd-snapshot requires the name of a file")
 	}
-	if err := checkAbsent(name); err != nil { // before the work, which can take minutes
+	if err := checkAbsent(name); err != nil { // fail before the export, which can take minutes
 		return err
 	}
 	m, err := join.ReadStopped(c.Context(), dir, id, warningLog(c))
@@ -62,9 +62,11 @@ func applyLog(c *cobra.Command, m *join.StoppedMember) error {
 	case err != nil:
 		return err
 	case status == consistency.Diverged:
-		return errors.New("this member's data differs from the majority's; export the newest log among the other members")
+		return errors.New("this member's data differs from the majority's; " +
+			"export from whichever other member has the newest log")
 	case status == consistency.Suspect:
-		c.PrintErrln("warning: this member's data may be wrong: another member's differs, and no majority confirmed either")
+		c.PrintErrln("warning: this member's data may be wrong: it differs from another member's, " +
+			"and no majority has confirmed either version")
 	}
 	return nil
 }
@@ -72,17 +74,18 @@ func applyLog(c *cobra.Command, m *join.StoppedMember) error {
 // etcdRestoreAdvice says how to restore the snapshot. mustRelist means that watches cannot safely resume in etcd.
 func etcdRestoreAdvice(name string, mustRelist bool) string {
 	const bump = "--bump-revision 1000000000 --mark-compacted"
-	text := fmt.Sprintf(`Copy this file to every member, move the member's data directory away, and run with its settings:
+	text := fmt.Sprintf(`Copy this file to every member. On each one, move the data directory aside, and run
+this command with that member's settings:
 
   etcdutl snapshot restore %s --data-dir DIR --name NAME \
     --initial-advertise-peer-urls URL --initial-cluster NAME=URL,...`, name)
 	if mustRelist {
 		return text + " \\\n    " + bump + "\n\nWithout the last two flags, clients could silently miss changes.\n"
 	}
-	return text + "\n\nIf you could not compare a majority of the logs, add " + bump + ".\n"
+	return text + "\n\nIf you could not compare logs on a majority of the voters, add " + bump + ".\n"
 }
 
-// etcdAuthWarnings says how access to an etcd that starts from a snapshot of s differs from access to Pontoon.
+// etcdAuthWarnings says how access to an etcd cluster restored from a snapshot of s differs from access to Pontoon.
 func etcdAuthWarnings(s *kv.State) []string {
 	var omitted, noPassword []string
 	for _, t := range s.Tokens() {
@@ -93,7 +96,7 @@ func etcdAuthWarnings(s *kv.State) []string {
 		}
 	}
 
-	warnings := []string{"tokens are not exported, only users and roles"}
+	warnings := []string{"only users and roles are exported, not tokens"}
 	if len(omitted) > 0 {
 		warnings[0] += "; these will not work in etcd: " + strings.Join(omitted, ", ")
 	}
@@ -106,8 +109,9 @@ func etcdAuthWarnings(s *kv.State) []string {
 			strings.Join(noPassword, ", "))
 	}
 	if !etcdsnap.HasRoot(s) {
-		warnings = append(warnings, "nobody could administer the restored etcd: it will require authentication, "+
-			"but has no user root with the role root; start Pontoon, add that user with etcdctl, and export again")
+		warnings = append(warnings, "nobody will be able to administer the restored etcd: "+
+			"it will require authentication, but has no user root with the role root; "+
+			"start Pontoon, add that user with etcdctl, and export again")
 	}
 	return warnings
 }
@@ -124,8 +128,8 @@ func checkAbsent(name string) error {
 	return err
 }
 
-// writeNewFile creates a file that only this user can read. The file gets its name once it is complete and on disk,
-// unless that name exists.
+// writeNewFile creates a file that only this user can read. The file gets its final name only once it is complete and
+// on disk. writeNewFile fails if that name already exists.
 func writeNewFile(name string, write func(io.Writer) error) error {
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".part-")
 	if err != nil {

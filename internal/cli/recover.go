@@ -38,8 +38,9 @@ Run this command as root or as the user of the server. Then start the member as 
 other members back, start them without their old data and with --replace.
 
 With --etcd-snapshot, the command instead exports the member's data for etcdutl snapshot restore, and
-changes nothing in DIR. Even the leader's log can lack acknowledged writes, so stop all members, and
-export the newest log among a majority of the voters. See "Go back to etcd" in docs/move-from-etcd.md.`,
+changes nothing in DIR. Even the leader's log may be missing acknowledged writes, so stop all members,
+compare the logs of a majority of the voters, and export from the member with the newest log.
+See "Go back to etcd" in docs/move-from-etcd.md.`,
 		Example: "  pontoon recover --data-dir /var/lib/pontoon\n" +
 			"  pontoon recover --data-dir /var/lib/etcd --etcd-snapshot pontoon.db",
 		Args:                  cobra.NoArgs,
@@ -48,7 +49,8 @@ export the newest log among a majority of the voters. See "Go back to etcd" in d
 	c.Flags().StringVar(&dir, "data-dir", "", "data `directory` of the member")
 	c.Flags().Uint64Var(&id, "id", 0, "`id` of the member, to make sure that it is the right one")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only print where the member's log ends")
-	c.Flags().StringVar(&snapshot, "etcd-snapshot", "", "only export the member's data to a new `file` in etcd's format")
+	c.Flags().StringVar(&snapshot, "etcd-snapshot", "",
+		"only export the member's data to a new `file` in etcd's format")
 	c.MarkFlagsMutuallyExclusive("dry-run", "etcd-snapshot")
 	_ = c.MarkFlagRequired("data-dir") // it fails only if there is no such flag
 	c.RunE = runE(func(c *cobra.Command) (err error) {
@@ -61,7 +63,8 @@ export the newest log among a majority of the voters. See "Go back to etcd" in d
 			err = forceNewCluster(c, config.LocateData(dir), id)
 		}
 		if errors.Is(err, storage.ErrDamaged) {
-			return fmt.Errorf("%w; without --backup-dir, the member keeps its backups in %s", err, defaultBackupDir(dir))
+			return fmt.Errorf("%w; without --backup-dir, the member keeps its backups in %s",
+				err, defaultBackupDir(dir))
 		}
 		return err
 	})
@@ -126,8 +129,8 @@ func describeLog(m *join.StoppedMember) string {
 	if len(m.Members.Members) == 1 {
 		return text
 	}
-	return text + fmt.Sprintf(`Even the leader's log can lack acknowledged writes. To keep all of them, stop all members, run
---dry-run on a majority of these voters (at least %d of %d), and use the newest log: the one with the
-highest last term or, if the terms are equal, with the highest last index.
+	return text + fmt.Sprintf(`Even the leader's log may be missing acknowledged writes. To avoid losing any,
+stop all members and run pontoon recover --dry-run on a majority of these voters (at least %d of %d).
+Use the newest log: the one with the highest last term or, if the terms are equal, the highest last index.
 `, len(voters)/2+1, len(voters))
 }

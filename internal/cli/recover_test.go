@@ -65,7 +65,7 @@ func (m *memberFiles) add(kind raftpb.EntryType, data []byte) {
 	m.must(m.disk.Save(&raftpb.HardState{Term: new(m.term), Commit: new(uint64(1))}, []*raftpb.Entry{e}))
 }
 
-// propose adds a batch of member 3.
+// propose adds a batch from member 3.
 func (m *memberFiles) propose(seq uint64, c kv.Command) {
 	m.add(raftpb.EntryNormal, kv.AppendBatch(nil, 3, 1, seq, kv.AppendCommand(nil, &c)))
 }
@@ -82,7 +82,7 @@ func (m *memberFiles) remove(id uint64) {
 	m.add(raftpb.EntryConfChangeV2, data)
 }
 
-// dispute adds checksums of other members that differ from this member's.
+// dispute adds checksums from other members that differ from this member's.
 func (m *memberFiles) dispute(members ...uint64) {
 	for range 3 {
 		m.add(raftpb.EntryNormal, kv.AppendChecksum(nil, kv.Checksum{Member: 2, Checkpoint: true, Index: m.last, Sum: 7}))
@@ -150,7 +150,7 @@ func TestEtcdExportAppliesWholeLog(t *testing.T) {
 	m.run("--etcd-snapshot=-", 1, "name of a file")
 }
 
-// The files that a start would delete, repair or rewrite stay as they are.
+// Files that a starting member would delete, repair or rewrite are left unchanged.
 func TestEtcdExportAfterCrash(t *testing.T) {
 	m := newMemberFiles(t, 1, kv.NewClusterState())
 	m.propose(1, kv.Command{Op: kv.OpPut, Key: "complete"})
@@ -187,7 +187,7 @@ func TestEtcdExportAdvice(t *testing.T) {
 	}{
 		{"open", func(*memberFiles) {}, 0, "authentication disabled"},
 		{"token", addToken, 0, "will not work in etcd: app"},
-		{"no root", addToken, 0, "nobody could administer"},
+		{"no root", addToken, 0, "nobody will be able to administer"},
 		{"no password", func(m *memberFiles) {
 			m.propose(1, kv.Command{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.AddUser, User: kv.Root, Require: true}})
 		}, 0, "client certificate in etcd: root"},
@@ -198,7 +198,7 @@ func TestEtcdExportAdvice(t *testing.T) {
 		{"removed", func(m *memberFiles) { m.create("removed") }, 1, "content of removed"},
 		{"suspect", func(m *memberFiles) { m.dispute(2) }, 0, "data may be wrong"},
 		{"diverged", func(m *memberFiles) { m.dispute(2, 3) }, 1, "differs from the majority"},
-		{"interrupted", func(m *memberFiles) { m.create("alone") }, 1, "a crash has interrupted"},
+		{"interrupted", func(m *memberFiles) { m.create("alone") }, 1, "a crash interrupted"},
 		{"etcd is unlocked", func(m *memberFiles) { m.create("../snap/db") }, 1, "both etcd and Pontoon"},
 		{"not swapped", func(m *memberFiles) {
 			m.must(os.Remove(filepath.Join(m.disk.Dir, "starts")))

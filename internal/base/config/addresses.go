@@ -147,7 +147,7 @@ func (c *Config) checkPorts() error {
 }
 
 // checkOverlaps returns an error with one line for each pair of addresses that cannot both be opened. etcd accepts some
-// of them: http and https on one client port, and any addresses with --socket-reuse-port.
+// of these pairs: http and https on one client port, and any addresses with --socket-reuse-port.
 func (c *Config) checkOverlaps() (err error) {
 	all := slices.Concat(c.PeerPorts(), c.EtcdPorts(), c.HealthPorts(), []Endpoint{c.HTTPPort(), c.debugPort()})
 	for i, a := range all {
@@ -160,13 +160,13 @@ func (c *Config) checkOverlaps() (err error) {
 				reason = "one port cannot serve both http and https"
 			}
 			err = errors.Join(err, fmt.Errorf("cannot listen on both %s (%s) and %s (%s), because %s; "+
-				"remove one of them, or give it another port", a.Addr, a.Flag, b.Addr, b.Flag, reason))
+				"remove one of them, or use a different port", a.Addr, a.Flag, b.Addr, b.Flag, reason))
 		}
 	}
 	return err
 }
 
-// overlap reports whether two listen addresses include the same port of the same IP address.
+// overlap reports whether two listen addresses cover the same port on the same IP address.
 func overlap(a, b string) bool {
 	hostA, portA := splitListenAddr(a)
 	hostB, portB := splitListenAddr(b)
@@ -174,8 +174,8 @@ func overlap(a, b string) bool {
 	return isFixed && portA == portB && (hostA == hostB || hostA == "" || hostB == "")
 }
 
-// splitListenAddr returns the host of addr in a canonical form, which is empty for all interfaces. It resolves no name
-// other than localhost.
+// splitListenAddr returns the host of addr in a canonical form, which is empty for all interfaces. The only name that
+// it resolves is localhost.
 func splitListenAddr(addr string) (host, port string) {
 	host, port, _ = net.SplitHostPort(addr) // both are empty if the port is disabled
 	ip, err := netip.ParseAddr(host)

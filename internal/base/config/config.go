@@ -63,7 +63,7 @@ type Config struct {
 	DataDir         string   // of Pontoon's files; see LocateData
 	EtcdDir         string   // the directory "member" that contains DataDir, if that is in etcd's layout; otherwise empty
 	ForceNewCluster bool     // etcd's --force-new-cluster
-	EnableV2        bool     // etcd's --enable-v2, which shows that etcd may have keys in its v2 store
+	EnableV2        bool     // etcd's --enable-v2, which indicates that etcd may have keys in its v2 store
 	Credentials
 
 	Level            int    // highest feature level that this member supports

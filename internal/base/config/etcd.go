@@ -22,7 +22,7 @@ var ErrVersion = errors.New("the version was requested")
 // etcdSettings are the values of etcd's settings, by flag name.
 type etcdSettings map[string]string
 
-// Refusals is the error for etcd's settings with which a member does not start. It has one message for each reason, and
+// Refusals is the error for etcd settings that prevent a member from starting. It has one message per reason and
 // wraps ErrUsage.
 type Refusals []string
 
@@ -31,8 +31,8 @@ func (r Refusals) Unwrap() error { return ErrUsage }
 
 // parseEtcd is Parse for etcd's settings. Pontoon's variables apply to everything that those settings leave unset.
 //
-// It continues after a refused setting, so that the operator learns about all of them at once. If the result has an
-// EtcdDir despite an error, it is the configuration without the refused settings.
+// It continues after a refused setting so that the operator sees all refusals at once. If EtcdDir is set despite an
+// error, the returned Config reflects the settings that were not refused.
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
 	c.AsEtcd = true
@@ -63,8 +63,8 @@ func parseEtcd(args, environ []string) (Config, error) {
 
 func etcdUsageError(err error) error { return usageError("%v (see pontoon help etcd)", err) }
 
-// readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one. If the
-// error is only about unknown settings, it also returns the known ones.
+// readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one. If
+// unknown settings are the only problem, it returns the known ones along with the error.
 func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 	var unknown error
 	s := etcdSettings{}
@@ -76,7 +76,7 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 		switch {
 		case args[i] == "grpc-proxy", args[i] == "gateway":
 			return nil, fmt.Errorf("etcd %s is not part of Pontoon; run it with etcd's own binary, "+
-				"which works in front of Pontoon's members", args[i])
+				"which works in front of a Pontoon cluster", args[i])
 		case !strings.HasPrefix(args[i], "-"):
 			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed; "+
 				"for commands such as status and undo, run this binary under the name pontoon", args[i])
@@ -124,7 +124,7 @@ func etcdFlagName(variable string) string {
 	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "ETCD_"), "_", "-"))
 }
 
-// readEtcdFile is like readEtcdSettings, for a configuration file in YAML or JSON.
+// readEtcdFile is like readEtcdSettings, but reads a configuration file in YAML or JSON.
 func readEtcdFile(path string) (etcdSettings, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -209,7 +209,7 @@ func (s etcdSettings) isSet(name string) bool {
 }
 
 // translate returns Pontoon's flags. It stores the settings that have no flag, and its warnings, in c. The error has
-// one line for each refused setting; the flags then describe the others.
+// one line for each refused setting; the flags then reflect the remaining settings.
 func (s etcdSettings) translate(c *Config) ([]string, error) {
 	c.Name = s.value("name")
 	flags := map[string]string{}
@@ -267,7 +267,7 @@ func (s etcdSettings) general(c *Config, flags map[string]string) error {
 	return nil
 }
 
-// IgnoredWarning starts the item of Config.Warnings that summarizes Config.Ignored.
+// IgnoredWarning is the prefix of the entry in Config.Warnings that summarizes Config.Ignored.
 const IgnoredWarning = "these etcd settings are ignored: "
 
 // checkSupport returns an error for the settings that must not be ignored, and records the ignored ones in c.
@@ -284,7 +284,7 @@ func (s etcdSettings) checkSupport(c *Config) error {
 			refusals = append(refusals, fmt.Errorf("--%s must be true or false, not %q", name, s[name]))
 		case setting.treatment == refused && s.isSet(name) && s[name] != setting.defaultValue:
 			refusals = append(refusals,
-				fmt.Errorf("cannot honor --%s (%s), so the member starts only without it", name, setting.reason))
+				fmt.Errorf("cannot honor --%s (%s); remove this setting", name, setting.reason))
 		}
 	}
 
@@ -313,7 +313,8 @@ func (s etcdSettings) urls(name string) (all []string, err error) {
 		u = strings.TrimSuffix(u, "/")
 		switch {
 		case strings.HasPrefix(u, "unix:"), strings.HasPrefix(u, "unixs:"):
-			err = errors.Join(err, fmt.Errorf("--%s: %q is a Unix socket, which is not supported; use a TCP port", name, u))
+			err = errors.Join(err,
+				fmt.Errorf("--%s: %q is a Unix socket, which is not supported; use a TCP port", name, u))
 		case !etcdURL.MatchString(u):
 			err = errors.Join(err, fmt.Errorf("--%s: %q is not http://host:port or https://host:port", name, u))
 		case !slices.Contains(all, u):

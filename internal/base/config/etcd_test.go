@@ -153,7 +153,7 @@ func TestEtcdRefusals(t *testing.T) {
 		"grpc-proxy start":                            "etcd's own binary",
 		"gateway start":                               "etcd's own binary",
 		"status":                                      "unexpected argument",
-		"--auto-tls --wal-dir=/wal":                   "without it; cannot honor --wal-dir (the WAL",
+		"--auto-tls --wal-dir=/wal":                   "remove this setting; cannot honor --wal-dir (the WAL",
 		"--peer-cert-allowed-cn=etcd":                 "cannot honor",
 		"--client-cert-allowed-hostname=a":            "cannot honor",
 		"--client-crl-file=crl":                       "cannot honor",

@@ -49,7 +49,7 @@ func (s etcdSettings) tlsVersions(c *Config) (err error) {
 	return nil
 }
 
-// cipherSuites translates --cipher-suites. It needs the result of tlsVersions.
+// cipherSuites translates --cipher-suites. It must be called after tlsVersions.
 func (s etcdSettings) cipherSuites(c *Config) (err error) {
 	names := splitList(s["cipher-suites"])
 	if len(names) == 0 || c.MinTLS == tls.VersionTLS13 { // the cipher suites of TLS 1.3 are not configurable

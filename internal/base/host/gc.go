@@ -2,7 +2,7 @@
 //
 //	total.go     how much memory the process may use, and how much is free
 //	access_*.go  which files it may write
-//	gc.go        how much it uses, and the garbage collector's settings: the heap grows less than it would by default
+//	gc.go        how much memory it uses, and the garbage collector's settings, which reduce heap growth
 //	sysmon.go    fewer wake-ups of the Go runtime's monitor thread
 //	sdnotify.go  notifications to systemd
 package host

@@ -32,7 +32,7 @@ func TotalMemory(root fs.FS) int64 {
 // down so much that it is of no use.
 func throttleLimit(root fs.FS) uint64 {
 	limit := int64(math.MaxInt64)
-	for _, dir := range controlGroups(root, "") { // version 1 has no such limit
+	for _, dir := range controlGroups(root, "") { // cgroup v1 has no such limit
 		if n, ok := readNumber(root, path.Join(dir, "memory.high"), ""); ok {
 			limit = min(limit, n)
 		}
@@ -40,7 +40,7 @@ func throttleLimit(root fs.FS) uint64 {
 	return uint64(limit)
 }
 
-// memoryLimits describes the limits of control groups in versions 2 and 1.
+// memoryLimits lists the files that report memory limits and usage in cgroup v2 and v1.
 var memoryLimits = []struct{ controller, limitFile, usageFile, statPrefix string }{
 	{"", "memory.max", "memory.current", ""},
 	{"", "memory.high", "memory.current", ""},
@@ -67,13 +67,13 @@ func FreeMemory(root fs.FS) (free int64, known bool) {
 	return max(free, 0), known
 }
 
-// controlGroups returns the directories of this process's control group and of those above it. controller selects a
-// hierarchy of version 1, and is empty for version 2.
+// controlGroups returns the directories of this process's control group and its ancestors. controller selects a cgroup
+// v1 hierarchy, and is empty for cgroup v2.
 func controlGroups(root fs.FS, controller string) (dirs []string) {
 	mount := path.Join("sys/fs/cgroup", controller)
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // missing on systems without control groups
 	for line := range strings.Lines(string(groups)) {
-		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // a number, the controller and the group
+		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // the hierarchy ID, the controller and the group
 		if len(fields) < 3 || fields[1] != controller {
 			continue
 		}
@@ -84,8 +84,8 @@ func controlGroups(root fs.FS, controller string) (dirs []string) {
 	return dirs
 }
 
-// readNumber returns the number that follows label at the start of a line, and reports whether there is one. If a control
-// group has no limit, its file is missing or contains "max".
+// readNumber returns the number that follows label at the start of a line, and reports whether it found one. If a
+// control group has no limit, its file is missing or contains "max".
 func readNumber(root fs.FS, file, label string) (n int64, ok bool) {
 	text, _ := fs.ReadFile(root, file)
 	for line := range strings.Lines(string(text)) {

@@ -23,7 +23,7 @@ func CheckDataDir(dir string) error {
 	return checkDataDir(dir, func() *syscall.Stat_t { return newFile(dir) })
 }
 
-// InspectDataDir is like CheckDataDir, but creates no file. It therefore cannot recognize a file system that gives the
+// InspectDataDir is like CheckDataDir, but creates no files. It therefore cannot recognize a file system that gives the
 // same owner and permissions to all files.
 func InspectDataDir(dir string) error {
 	return checkDataDir(dir, func() *syscall.Stat_t { return &syscall.Stat_t{} })

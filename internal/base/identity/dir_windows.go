@@ -3,5 +3,5 @@ package identity
 // CheckDataDir does nothing, because members do not run on Windows.
 func CheckDataDir(string) error { return nil }
 
-// InspectDataDir does nothing either.
+// InspectDataDir does nothing, because members do not run on Windows.
 func InspectDataDir(string) error { return nil }

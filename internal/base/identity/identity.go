@@ -421,7 +421,7 @@ func (p *certificates) verify(now time.Time, forPeers bool) error {
 func (id *Identity) pairFile() string        { return filepath.Join(id.Dir, "member.pem") }
 func (id *Identity) authoritiesFile() string { return filepath.Join(id.Dir, "ca.pem") }
 
-// store writes the certificates to Dir, if that is set.
+// store writes the certificates to Dir, unless Dir is empty.
 func (id *Identity) store(next *certificates) error {
 	if id.Dir == "" {
 		return nil

@@ -208,8 +208,8 @@ func (id *Identity) checkName(cert *x509.Certificate) error {
 	return err
 }
 
-// CheckAsPeer returns an error if members that trust the same authorities would reject the certificate from a member
-// with this peer URL.
+// CheckAsPeer returns an error if members that trust the same authorities would reject id's certificate when a member
+// with this peer URL presents it.
 func (id *Identity) CheckAsPeer(url string) error {
 	current := id.current.Load()
 	if err := current.verify(time.Now(), true); err != nil {

@@ -46,7 +46,7 @@ type Needs struct {
 	Later int64 // to keep accepting writes, without backups and with the shortest history; at least Now
 }
 
-// NeedsFor returns the needs for data and a history of these sizes.
+// NeedsFor returns the free disk space needed for the given sizes of the data and the history.
 func (r Reserve) NeedsFor(data, history int64) Needs {
 	now := int64(r) + emptyLog + data + history
 	return Needs{Now: now, Later: max(now, r.DiskFor(data+MinHistory))}

@@ -17,10 +17,11 @@ import (
 // Memory describes the memory of the machine or container, in bytes.
 type Memory struct {
 	Limit int64 // what the member may use once etcd has stopped
-	Free  int64 // what etcd and other programs leave free now
+	Free  int64 // what is currently free, with etcd and other programs running
 }
 
-// MeasureMemory returns the memory of this process. If the free memory is unknown, it assumes a quarter of the limit.
+// MeasureMemory returns the memory available to this process. If the free memory is unknown, it assumes a quarter of
+// the limit.
 func MeasureMemory() Memory {
 	root := os.DirFS("/")
 	limit := host.TotalMemory(root)
@@ -31,7 +32,7 @@ func MeasureMemory() Memory {
 	return Memory{Limit: limit, Free: free}
 }
 
-// overhead is the memory that reading needs besides the data, mostly for the history.
+// overhead is the memory needed for reading, in addition to the data itself. It is mostly for the history.
 const overhead = 64 << 20
 
 // maxLoad returns how much data may be loaded now. The other half of the free memory is for garbage and for etcd.
@@ -55,8 +56,8 @@ func (r *run) readData() (data *kv.State, isIntact bool) {
 	}
 	if isTooLarge(err) {
 		r.Verdict = Unknown
-		add(&r.Memory, "the data needs more than the %s that are safe to load now; free some memory, or read the "+
-			"snapshot on a larger machine", mib(maxLoad))
+		add(&r.Memory, "the data needs more than the %s that can safely be loaded now; free some memory, "+
+			"or read the snapshot on a larger machine", mib(maxLoad))
 		return nil, true
 	}
 	return data, r.check(err)
@@ -75,8 +76,8 @@ func (r *run) read(limit int64) (*kv.State, error) {
 	}
 	add(&r.Data, "revision: %d, keys: %d, leases: %d, users and roles: %d",
 		data.Revision(), data.Len(), data.Leases(), len(data.Tokens()))
-	add(&r.Data, "reading took %.1f s; writes pause for longer, because the members also copy, store and send the data",
-		time.Since(start).Seconds())
+	add(&r.Data, "reading took %.1f s; during the swap, writes will pause for longer than that, "+
+		"because the members also copy, store and send the data", time.Since(start).Seconds())
 	return data, nil
 }
 
@@ -88,7 +89,7 @@ func (r *run) reportMemory(data *kv.State) {
 		add(&r.Memory, "needed: %s for the data, so give the member a memory limit of at least %s",
 			mib(size), mib(max(space.MemoryFor(size), smallestMember)))
 		if limit/5*4 < size && size <= limit {
-			add(&r.Warnings, "the data uses %d%% of its limit, above which new keys are rejected", size*100/limit)
+			add(&r.Warnings, "the data uses %d%% of its limit; new keys are rejected above the limit", size*100/limit)
 		}
 	}
 
@@ -97,16 +98,16 @@ func (r *run) reportMemory(data *kv.State) {
 		source = "set by --quota-backend-bytes"
 	}
 	add(&r.Memory, "available: %s for the data (%s)", mib(limit), source)
-	add(&r.Memory, "assumed memory limit: %s, as for this process; if etcd's service or container has a lower one, "+
-		"repeat this command with it, as in GOMEMLIMIT=2GiB", mib(r.memory.Limit))
-	add(&r.Memory, "free now: %s", mib(r.memory.Free))
+	add(&r.Memory, "assumed memory limit: %s (the limit of this process); if etcd's service or container has a "+
+		"lower limit, repeat this command with that limit, such as GOMEMLIMIT=2GiB", mib(r.memory.Limit))
+	add(&r.Memory, "currently free: %s", mib(r.memory.Free))
 }
 
-// smallestMember is the lowest memory limit that the report suggests, as does docs/operations.md.
+// smallestMember is the lowest memory limit that the report suggests. It matches docs/operations.md.
 const smallestMember = 512 << 20
 
 // checkDisk compares the free disk space with what the member needs. The temporary copy of etcd's database is deleted
-// before the member writes its own files, so the two do not add up.
+// before the member writes its own files, so only the larger of the two sizes counts.
 func (r *run) checkDisk(data *kv.State) {
 	database, log, err := r.dir.Sizes()
 	if !r.check(err) {
@@ -120,10 +121,11 @@ func (r *run) checkDisk(data *kv.State) {
 	add(&r.Disk, "needed: %s (first %s for a temporary copy of etcd's database, then %s to keep accepting writes)",
 		mib(needed), mib(database), mib(later))
 	add(&r.Disk, "available: %d MiB in %s", free>>20, r.cfg.FlagDataDir())
-	add(&r.Disk, "etcd's files keep occupying %s until you delete them", mib(database+log))
+	add(&r.Disk, "etcd's files will take up %s until you delete them", mib(database+log))
 
 	withBackups := later + 2*space.BackupSize(data.Len(), data.Bytes())
 	if fits && free < withBackups && r.cfg.BackupDir == r.cfg.DefaultBackupDir() {
-		add(&r.Warnings, "backups may be skipped unless %s of disk space are free; see PONTOON_BACKUP_DIR", mib(withBackups))
+		add(&r.Warnings, "backups may be skipped unless %s of disk space is free; "+
+			"to store them elsewhere, set PONTOON_BACKUP_DIR", mib(withBackups))
 	}
 }

@@ -1,8 +1,8 @@
-// Package dryrun reports whether Pontoon can replace the etcd member on this machine. It calls the checks of a starting
-// member, with a snapshot in place of etcd's database.
+// Package dryrun reports whether Pontoon can replace the etcd member on this machine. It runs a member's startup
+// checks, with a snapshot in place of etcd's database.
 //
-// etcd keeps serving in the meantime. So a dry run opens no port, creates no file, locks none of etcd's files, and uses
-// only part of the free memory.
+// etcd keeps serving in the meantime, so a dry run opens no ports, creates no files, locks none of etcd's files, and
+// uses only part of the free memory.
 package dryrun
 
 import (
@@ -35,7 +35,7 @@ type run struct {
 	dir      etcdswap.Dir
 }
 
-// Run checks the member that has these flags and environment variables of etcd. snapshot is the path of a file from
+// Run checks the member with the given etcd flags and environment variables. snapshot is the path of a file written by
 // etcdctl snapshot save.
 func Run(ctx context.Context, snapshot string, flags, environ []string, memory Memory) *Report {
 	r := &run{snapshot: snapshot, memory: memory}
@@ -86,16 +86,16 @@ func (r *run) checkMember(ctx context.Context) {
 	if hasDirectory && data != nil {
 		r.checkDisk(data)
 	} else {
-		add(&r.NotChecked, "the disk space, which depends on the data and on its directory")
+		add(&r.NotChecked, "disk space, because that check needs both the data and the data directory")
 	}
 
 	r.NotChecked = append(r.NotChecked,
-		"whether the ports can be opened, etcd's log, and changes after the snapshot; "+
-			"the swap checks them before it locks etcd out",
-		"the other members, and the connections to them; repeat this command on each machine",
-		"whether your clients depend on something that differs from etcd; see docs/etcd.md")
-	add(&r.NotChecked, "the user and the limits of etcd's service; this report is for user %d and the limits of this process",
-		os.Geteuid())
+		"etcd's write-ahead log, changes since the snapshot, and whether the ports can be opened; "+
+			"the member checks these before it locks etcd out",
+		"the other members and the connections to them; repeat this command on each machine",
+		"whether your clients depend on behavior that differs from etcd's; see docs/etcd.md")
+	add(&r.NotChecked, "the user and resource limits of etcd's service; "+
+		"this report assumes user %d and this process's limits", os.Geteuid())
 }
 
 // check records each line of err as a problem, and reports whether err is nil.
@@ -108,7 +108,7 @@ func (r *run) check(err error) bool {
 
 func (r *run) warn(text string) { r.Warnings = append(r.Warnings, items(text)...) }
 
-// items returns the lines of a member's message, with the names of etcd's settings.
+// items splits a member's message into lines, and replaces Pontoon's flags with etcd's settings.
 func items(message string) (lines []string) {
 	for line := range strings.Lines(message) {
 		lines = append(lines, config.EtcdAdvice(strings.TrimPrefix(strings.TrimSpace(line), "usage: ")))
@@ -131,14 +131,14 @@ func (r *run) checkDirectory() bool {
 			"with all of etcd's flags and variables", path)
 	default:
 		if !r.check(errors.Join(identity.InspectDataDir(path), r.dir.CheckWritable())) {
-			add(&r.Problems, "before you change an owner or permissions, check that etcd runs as user %d; "+
+			add(&r.Problems, "before you change ownership or permissions, check that etcd runs as user %d; "+
 				"if it does not, repeat this command as etcd's user instead", os.Geteuid())
 		}
 	}
 	return pending
 }
 
-// checkEnvironment checks the open-file limit, and the files that the settings name. It returns the member's identity
+// checkEnvironment checks the open-file limit and the files named in the settings. It returns the member's identity
 // for peers, or nil.
 func (r *run) checkEnvironment(ctx context.Context) *identity.Identity {
 	var logged strings.Builder
@@ -191,7 +191,7 @@ func (r *run) checkCluster(peerID *identity.Identity) {
 	switch {
 	case len(named) != 1:
 		add(&r.Warnings, "the snapshot has %d members named %q, so the peer URL was not compared with the settings; "+
-			"check --name, and that the snapshot is from this cluster", len(named), r.cfg.Name)
+			"check that --name is correct and that the snapshot is from this cluster", len(named), r.cfg.Name)
 	case peerID != nil || !r.cfg.PeerTLS(): // otherwise the certificate is already listed as a problem
 		r.check(join.CheckPeerSettings(&r.cfg, peerID, cmp.Or(named[0].PeerURLs...), members))
 	}

@@ -33,8 +33,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// pretendEtcd fills the current directory with the files of member a, which has 1.5 MiB of data. Like a running etcd, it
-// holds the lock on the database and a client port. It returns the member's flags.
+// pretendEtcd fills the current directory with the files of member a, which has 1.5 MiB of data. Like a running etcd,
+// it holds the lock on the database and listens on a client port. It returns the member's flags.
 func pretendEtcd(t *testing.T) string {
 	const database = "data/member/snap/db"
 	state := kv.NewClusterState()
@@ -90,7 +90,7 @@ func writeCertificate(t *testing.T, name string, usages ...x509.ExtKeyUsage) {
 	must(t, os.WriteFile(name, text, 0o600))
 }
 
-// wantNoChanges fails the test if f changes anything below the current directory, even a file that it deletes again.
+// wantNoChanges fails the test if f changes anything below the current directory, even by creating a temporary file.
 func wantNoChanges(t *testing.T, f func()) {
 	old := time.Unix(1e9, 0)
 	must(t, filepath.Walk(".", func(path string, _ fs.FileInfo, _ error) error { return os.Chtimes(path, old, old) }))
@@ -139,7 +139,7 @@ func TestRun(t *testing.T) {
 		{snapshot: "data/member/snap/db", verdict: Refused, want: "has no checksum"},
 	} {
 		wantNoChanges(t, func() {
-			environ := []string{c.variable, "PONTOON_DISK_RESERVE=0"} // the first value counts
+			environ := []string{c.variable, "PONTOON_DISK_RESERVE=0"} // the first value takes precedence
 			memory := Memory{Limit: 1 << 30, Free: cmp.Or(c.free, 1<<30)}
 			report := Run(t.Context(), cmp.Or(c.snapshot, "snapshot.db"), strings.Fields(flags+c.flags), environ, memory)
 			if report.Verdict != c.verdict || !regexp.MustCompile("(?s)"+c.want).MatchString(report.String()) {

@@ -12,7 +12,7 @@ type Verdict string
 const (
 	GoAhead Verdict = "the swap can go ahead on this member"
 	Refused Verdict = "the swap would be refused on this member"
-	Unknown Verdict = "unknown, because too little memory is free now to read the data"
+	Unknown Verdict = "unknown, because there is not enough free memory to read the data"
 )
 
 // Report is the result of a dry run. Each list has one line of text per item.
@@ -53,5 +53,5 @@ func add(list *[]string, format string, args ...any) {
 	*list = append(*list, fmt.Sprintf(format, args...))
 }
 
-// mib formats a number of bytes, rounded up.
+// mib formats a number of bytes in MiB, rounded up.
 func mib(bytes int64) string { return fmt.Sprint((bytes+1<<20-1)>>20, " MiB") }

@@ -64,8 +64,8 @@ func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
 	}
 }
 
-// decodeEntry decodes an mvccpb.KeyValue. Unlike proto.Unmarshal, it does not copy the value, which would produce as
-// much garbage as there is data. The value is a part of b.
+// decodeEntry decodes an mvccpb.KeyValue. Unlike proto.Unmarshal, it does not copy the value, because copying would
+// produce as much garbage as there is data. The returned value aliases b.
 func decodeEntry(b []byte) (kv.Entry, error) {
 	const lastField = 6
 	var numbers [lastField + 1]uint64 // by field number

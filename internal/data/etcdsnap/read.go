@@ -25,11 +25,12 @@ type Limits struct {
 	NoSecret bool  // refuse data that required authentication by means other than its users
 }
 
-// TooLargeError says that the data exceeds Limits.Memory.
+// TooLargeError indicates that the data exceeds Limits.Memory.
 type TooLargeError struct{ limit int64 }
 
 func (e TooLargeError) Error() string {
-	return fmt.Sprintf("the data needs more than %d MiB of memory (--max-data-bytes); give all members more memory", e.limit>>20)
+	return fmt.Sprintf("the data needs more than %d MiB of memory (--max-data-bytes); give all members more memory",
+		e.limit>>20)
 }
 
 // Backup is the content of a file.

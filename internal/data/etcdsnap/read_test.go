@@ -13,7 +13,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// decodeEntry has the same result as the protobuf library for every valid message.
+// decodeEntry returns the same result as the protobuf library for every valid message.
 func FuzzDecodeEntry(f *testing.F) {
 	entry := kv.Entry{Key: "key", Value: []byte("value"), CreateRevision: 2, ModRevision: 300, Version: 4, Lease: -5}
 	encoded, err := proto.Marshal(KeyValue(&entry))
@@ -24,7 +24,7 @@ func FuzzDecodeEntry(f *testing.F) {
 	f.Add(encoded[:len(encoded)-1])
 	f.Add([]byte("\x38\x01"))     // an unknown field
 	f.Add([]byte("\x08\x01"))     // a key of the wrong type
-	f.Add([]byte("\x90\x00\x07")) // a tag of two bytes
+	f.Add([]byte("\x90\x00\x07")) // a two-byte tag
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := decodeEntry(b)
 		want := &mvccpb.KeyValue{}

@@ -403,7 +403,7 @@ func (a *ClockAdvance) code(c *coder) {
 	a.codeRenewed(c)
 }
 
-// codeRenewed codes the distances between the IDs, modulo 2^64, which take fewer bytes.
+// codeRenewed codes the distances between the IDs, modulo 2^64, because they take fewer bytes than the IDs do.
 func (a *ClockAdvance) codeRenewed(c *coder) {
 	last := int64(0)
 	list(c, &a.Renewed, func(id *int64) {

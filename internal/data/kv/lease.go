@@ -12,7 +12,7 @@ import (
 // is extended.
 const maxAdvanceKeys = 10_000
 
-// MinLeaseID is the lowest ID of a lease. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
+// MinLeaseID is the lowest lease ID. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
 const MinLeaseID int64 = math.MinInt64
 
 // IsLeaseID reports whether a lease can have this ID. Zero means no lease. The ID -1 is reserved, because

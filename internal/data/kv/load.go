@@ -10,7 +10,8 @@ import (
 type Loader struct{ state *State }
 
 // loadedHistory is how many bytes of history a loader keeps, so that watches can resume. All members must load the same
-// state, so it cannot depend on a member's memory, and must fit into a small one. The cluster then adjusts the limit.
+// state, so the limit cannot depend on a member's memory, and must suit a member that has little. The cluster then
+// adjusts the limit.
 const loadedHistory = 32 << 20
 
 // NewLoader returns a loader for a state whose history begins after the revision compacted.

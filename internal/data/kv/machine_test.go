@@ -91,7 +91,7 @@ func pickTTL(t *rapid.T) time.Duration {
 
 func drawValue(t *rapid.T) []byte { return rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "value") }
 
-// unusualLeases are the IDs at the ends of the valid ranges that only clients choose.
+// unusualLeases are IDs at the boundaries of the valid ranges. They occur only if a client chooses them.
 var unusualLeases = []int64{MinLeaseID, -2, math.MaxInt64}
 
 // lease draws the ID of a lease, which usually exists.

@@ -40,17 +40,17 @@ const (
 	maxPassword    = 72           // bytes of a new password; the limit of bcrypt, and so of etcd
 	maxKnownLogins = kv.MaxTokens // number of logins that the member remembers
 
-	guessTime = 100 * time.Millisecond // the minimum time for which a wrong password holds its turn
+	guessTime = 100 * time.Millisecond // the minimum time that a login with a wrong password holds its turn
 )
 
-// These parameters of Argon2id are the OWASP recommendation that needs the least memory. Stored hashes depend on them.
+// Of the Argon2id parameters that OWASP recommends, these need the least memory. Stored hashes depend on them.
 const (
 	argonMemoryKiB = 7 << 10
 	argonPasses    = 5
 	argonThreads   = 1
 )
 
-// maxDerivations limits concurrent derivations, so that they hold at most 28 MiB even on a machine with many CPUs.
+// maxDerivations limits concurrent derivations so that they use at most 28 MiB even on a machine with many CPUs.
 const maxDerivations = 4
 
 // Errors of Login.

@@ -125,7 +125,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 	}
 
 	st := s.node.Status(ctx)
-	size := max(st.Sizes.DataBytes, 1) // JSON omits a zero, but clients expect the field even if the store is empty
+	size := max(st.Sizes.DataBytes, 1) // JSON omits zero values, but clients expect the field even for an empty store
 	resp := &pb.StatusResponse{
 		Header:           s.header(st.Revision),
 		Version:          version.Version,

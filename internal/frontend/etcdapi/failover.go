@@ -36,11 +36,12 @@ func (s *Server) isRefusedWrite(ctx context.Context, err error) bool {
 	return refused && !errors.Is(err, errs.CommitTimeout) && slices.Contains(writeMethods, callOf(ctx).path)
 }
 
-// watchMethods are the calls that etcd's Go client makes to resume its watches. If it has a password, it logs in first.
+// watchMethods are the calls that etcd's Go client makes to resume its watches. A client with a password logs in first.
 var watchMethods = []string{pb.Auth_Authenticate_FullMethodName, pb.Watch_Watch_FullMethodName}
 
 // watchError returns the error for one of the watchMethods if this member cannot serve it now. etcd's Go client then
-// resumes the watches at its next endpoint. After one of etcd's own errors, such as ErrGRPCNoLeader, it may close them.
+// resumes the watches at its next endpoint. After one of etcd's own errors, such as ErrGRPCNoLeader, the client may
+// close the watches instead.
 func watchError(ctx context.Context, why error) error {
 	if callOf(ctx).requiresLeader && errors.Is(why, errs.NoLeader) {
 		return rpctypes.ErrGRPCNoLeader

@@ -69,14 +69,14 @@ func TestUnknownOutcomeIsNotRetried(t *testing.T) {
 	}
 }
 
-// A watch that resumes at a member that is still starting must not get an error that makes etcd's client close it.
+// When a watch resumes on a member that is still starting, the error must not make etcd's client close the watch.
 func TestTemporaryErrorsKeepWatchesOpen(t *testing.T) {
 	n := serve(t)
 	for _, path := range []string{"/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"} {
 		for _, why := range []error{errs.NoState, errs.NewCluster, errs.StateSuspect, errs.NoLeader, errs.ReadTimeout} {
 			ctx := directCall(t)
 			callOf(ctx).path = path
-			// The client converts the errors that it knows, which removes their code.
+			// The client converts the errors that it recognizes, which drops their status code.
 			seen := clientv3.ContextError(ctx, n.server.fail(ctx, why))
 			if status.Code(seen) != codes.Unavailable {
 				t.Errorf("%s, %v: the client sees %#v", path, why, seen)

@@ -27,7 +27,7 @@ type Monitoring struct {
 func registerVersion(reg prometheus.Registerer) {
 	promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 		Name:        "etcd_server_version",
-		Help:        "Always 1. The label has the version of etcd whose API this member implements.",
+		Help:        "Always 1. The label gives the version of etcd whose API this member implements.",
 		ConstLabels: prometheus.Labels{"server_version": version.Version},
 	}).Set(1)
 }

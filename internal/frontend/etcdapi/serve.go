@@ -54,8 +54,9 @@ func (s *Server) Close() error {
 
 // TLS makes gRPC clients use HTTP/2 and all others HTTP/1.1: only gRPC clients do not offer HTTP/1.1.
 //
-// A proxy that offers both protocols therefore cannot forward gRPC. With HTTP/2, it would send gRPC and JSON on the same
-// connection, which only net/http can serve. That would bypass the limits on memory and slow readers in rpcConn.
+// A proxy that offers both protocols therefore cannot forward gRPC. If it were given HTTP/2, it would send gRPC and
+// JSON on the same connection, which only net/http can serve. That would bypass the limits on memory and slow readers
+// in rpcConn.
 func TLS(c *tls.Config) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		c, err := c.GetConfigForClient(hello)
@@ -77,7 +78,7 @@ func refuseGRPCOverHTTP1(w http.ResponseWriter) {
 	h.Set("Grpc-Status", strconv.Itoa(int(codes.Unimplemented)))
 	h.Set("Grpc-Message", "cannot serve gRPC over HTTP/1.1; "+
 		"configure the proxy to forward TCP, or to offer only HTTP/2 when it connects to a member")
-	h.Set("Connection", "close") // otherwise, net/http would first wait for the end of a stream's requests
+	h.Set("Connection", "close") // otherwise, net/http would first wait for the request stream to end
 }
 
 // plainConn hides TLS from net/http, which would otherwise use the negotiated protocol.

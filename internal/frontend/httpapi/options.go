@@ -435,8 +435,8 @@ func (o *callOptions) readFlag(flag optionSet, value string) bool {
 	return value == "" || value == "true" || value == "false"
 }
 
-// parseNumber parses a decimal number without a plus sign or leading zeros. So equal numbers always have the same text,
-// which entity tags require.
+// parseNumber parses a decimal number without a plus sign or leading zeros. Equal numbers therefore always have the
+// same text, as entity tags require.
 func parseNumber(s string, least, most int64) (int64, bool) {
 	n, err := strconv.ParseInt(s, 10, 64)
 	return n, err == nil && strconv.FormatInt(n, 10) == s && n >= least && n <= most

@@ -15,10 +15,10 @@ import (
 // Support protects the data. The winner's cluster can elect its first leader only with a majority of supporters whose
 // logs have not changed since (see InstanceID). Every entry that etcd has committed is in one of those logs, and so in
 // the winner's. This is the argument of Raft's election restriction (section 5.4.1 of the paper). It does not depend on
-// the votes, so it also holds if an operator has unlocked some members, and left old votes on the others.
+// the votes, so it also holds if an operator has unlocked some members and left old votes on the others.
 //
 // Votes only ensure that the members do not create competing clusters. As long as no member is unlocked, at most one
-// member wins. Once all voters have voted, one does.
+// member wins. Once all voters have voted, there is a winner.
 //
 // Members count each other's ballots only if they agree on the set of voters. If etcd has changed that set, the change
 // is in the logs of a majority of the former voters, so the members that lack it cannot form a majority.
@@ -113,7 +113,7 @@ func (b Ballot) Counted(received []Ballot) (counted []Ballot) {
 // Majority returns how many voters must be swapped before they can vote.
 func (b Ballot) Majority() int { return len(b.Voters)/2 + 1 }
 
-// canDecide reports whether b's member is a voter, and the ballots are from a majority.
+// canDecide reports whether b's member is a voter and the ballots come from a majority.
 func (b Ballot) canDecide(ballots []Ballot) bool {
 	return slices.Contains(b.Voters, b.Member) && len(ballots) >= b.Majority()
 }

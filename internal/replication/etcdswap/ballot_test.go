@@ -58,7 +58,7 @@ type world struct {
 	winners set
 	unlocks int
 
-	supporters [maxMembers]set // of each winner: the members that could elect the first leader of its cluster
+	supporters [maxMembers]set // for each winner, the members that could elect the first leader of its cluster
 }
 
 // withLog returns w after etcd has changed the log of member i. If this changes the member's instance ID, the winners
@@ -243,7 +243,7 @@ func (w world) election() world {
 
 // check returns an error if w violates the guarantee. stuck is set if no swapped member can take another step.
 func (s scenario) check(w world, stuck bool) error {
-	// After an unlock, a second member can win. A member joins only one cluster, so only one of them gets a majority.
+	// After an unlock, a second member can win. A member joins only one cluster, so only one cluster gets a majority.
 	isFirstAttempt := w.unlocks == 0
 	if isFirstAttempt && bits.OnesCount8(uint8(w.winners)) > 1 {
 		return fmt.Errorf("members %v have all won", w.winners.ids())
@@ -252,7 +252,7 @@ func (s scenario) check(w world, stuck bool) error {
 	for i := range s.members {
 		canServe := w.supporters[i].isMajorityOf(w.logs[i].voters())
 		if isFirstAttempt && w.winners.has(i) && !canServe {
-			return fmt.Errorf("the cluster of the winner %d cannot elect a leader", i+1)
+			return fmt.Errorf("the cluster of winner %d cannot elect a leader", i+1)
 		}
 		if canServe && !w.logs[i].contains(w.committed) {
 			return fmt.Errorf("the winner %d lacks a committed entry", i+1)

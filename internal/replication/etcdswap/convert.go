@@ -74,8 +74,9 @@ func (s *Source) convert(scratch string, limits etcdsnap.Limits) (_ *kv.State, e
 	return readDatabase(scratch, limits)
 }
 
-// readAhead reads a database sequentially, so that it is in the page cache, as a new copy is. bbolt turns the kernel's
-// read-ahead off, so after a reboot it would wait for the disk once per page. The kernel evicts what does not fit.
+// readAhead reads a database sequentially to load it into the page cache, where a fresh copy would already be. bbolt
+// turns the kernel's read-ahead off, so after a reboot it would otherwise wait for the disk once per page. The kernel
+// evicts what does not fit.
 func readAhead(tx *bbolt.Tx) error {
 	_, err := tx.WriteTo(io.Discard)
 	return err

@@ -15,8 +15,8 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// This file has what a member needs to know before it locks etcd out. The methods of Dir in this file neither change nor
-// lock anything in the directory, so a dry run can call them while etcd is running.
+// This file determines what a member needs to know before it locks etcd out. The methods of Dir in this file neither
+// change nor lock anything in the directory, so a dry run can call them while etcd is running.
 
 // CheckWritable returns an error if this process lacks a permission that it needs during or after the swap.
 func (d Dir) CheckWritable() error {
@@ -27,7 +27,7 @@ func (d Dir) CheckWritable() error {
 	)
 }
 
-// Sizes returns the size of etcd's database and that of its log, in bytes.
+// Sizes returns the sizes of etcd's database and log, in bytes.
 func (d Dir) Sizes() (db, log int64, err error) {
 	path, err := d.databasePath()
 	if err != nil {
@@ -46,25 +46,25 @@ func (d Dir) Sizes() (db, log int64, err error) {
 	return info.Size(), log, err
 }
 
-// InService reports whether the directory belongs to an etcd that can simply continue if Pontoon does not start. That is
-// not the case after LockOut, or if etcdutl snapshot restore has just created the directory. It must be called before
-// Close.
+// InService reports whether the directory belongs to an etcd member that can simply resume if Pontoon does not start.
+// That is not the case after LockOut, or if etcdutl snapshot restore has just created the directory. InService must be
+// called before Close.
 func (s *Source) InService() bool {
 	isLockedOut := filepath.Base(s.db.Path()) == filepath.Base(lockedDatabase)
 	hadLeader := s.Ballot.Term > 1 // etcdutl writes term 1, and each election raises it
 	return hadLeader && !isLockedOut
 }
 
-// CheckV2 returns an error if an etcd with --enable-v2 may have stored keys outside its database.
+// CheckV2 returns an error if an etcd member with --enable-v2 may have stored keys outside its database.
 func (s *Source) CheckV2() error {
-	if !s.version.LessThan(version.V3_6) { // it does not start with such keys
+	if !s.version.LessThan(version.V3_6) { // etcd 3.6 and later do not start with such keys
 		return nil
 	}
-	return errors.New("cannot honor --enable-v2: etcd 3.5 may have keys in its v2 API, and they would be lost; " +
+	return errors.New("cannot honor --enable-v2: etcd 3.5 may have keys in its v2 store, which would be lost; " +
 		"list them with ETCDCTL_API=2 etcdctl ls, copy those that you need to the v3 API, and remove the setting")
 }
 
-// InspectSnapshot applies those checks of Open, Convert and CheckV2 that need neither the keys nor the end of the log.
+// InspectSnapshot runs the checks from Open, Convert and CheckV2 that need neither the keys nor the end of the log.
 // path is an intact file from etcdctl snapshot save, which takes the place of the directory's database. The result is
 // etcd's member list without the roles. The error has one line for each problem.
 func (d Dir) InspectSnapshot(path string, enableV2 bool) (members []membership.Member, err error) {
@@ -77,7 +77,7 @@ func (d Dir) InspectSnapshot(path string, enableV2 bool) (members []membership.M
 	err = db.View(func(tx *bbolt.Tx) (err error) {
 		meta := tx.Bucket(schema.Meta.Name())
 		if meta == nil || tx.Bucket(schema.Members.Name()) == nil {
-			return errors.New("it has no member list; create the snapshot from etcd, with etcdctl snapshot save")
+			return errors.New("it has no member list; take the snapshot from etcd with etcdctl snapshot save")
 		}
 		members, err = listedMembers(tx)
 		return errors.Join(err, d.inspectMeta(meta, enableV2))
@@ -85,7 +85,7 @@ func (d Dir) InspectSnapshot(path string, enableV2 bool) (members []membership.M
 	return members, errors.Join(err, checkAlarms(path))
 }
 
-// inspectMeta checks etcd's version, and that the voters are recorded.
+// inspectMeta checks etcd's version and verifies that the voters are recorded.
 func (d Dir) inspectMeta(meta *bbolt.Bucket, enableV2 bool) error {
 	s := &Source{}
 	if err := s.readVersion(meta); err != nil {

@@ -119,7 +119,7 @@ func (s *Source) open(d Dir) error {
 	})
 }
 
-// readSnapshotRecord sets s.snapshot. It locks no file.
+// readSnapshotRecord sets s.snapshot. It locks no files.
 func (s *Source) readSnapshotRecord(d Dir) error {
 	snapshots, err := wal.ValidSnapshotEntries(zap.NewNop(), d.path(logDir))
 	if err != nil {
@@ -236,7 +236,7 @@ func (s *Source) configuration(meta *bbolt.Bucket, entries []*raftpb.Entry) (rol
 
 	if len(current) == 0 {
 		return nil, errors.New("it does not record the voters, because etcd was older than 3.5, or was killed " +
-			"right after its first start; while all members run etcd 3.5 or later, run etcdctl member update " +
+			"right after its first start; once all members are running etcd 3.5 or later, run etcdctl member update " +
 			"for any member, with its current peer URL")
 	}
 	return current, nil

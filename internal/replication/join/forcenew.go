@@ -90,7 +90,8 @@ func ForceNewCluster(ctx context.Context, dir string, id uint64, log *zap.Logger
 	return forced, err
 }
 
-// currentID returns the ID of the member whose data is in dir if id is 0 or that member's --id, and otherwise id.
+// currentID returns the current ID of the member whose data is in dir, provided that id is 0 or that member's --id.
+// Otherwise, it returns id.
 func currentID(dir string, id uint64) uint64 {
 	if owner := storage.ReadOwner(dir); id == 0 || id == owner.FlagID {
 		return owner.MemberID
@@ -121,8 +122,8 @@ func checkUnavailable(running memberViews, table *membership.Table, id uint64, l
 // memberViews contains the table of each running member, by member ID.
 type memberViews map[uint64]*membership.Table
 
-// majority returns the running voters if they are a majority, and otherwise nil. Any table may be outdated, so a
-// majority in one of them is enough.
+// majority returns the running voters if they form a majority, or nil if they do not. Any table may be outdated, so a
+// majority in any one table is enough.
 func (running memberViews) majority() []uint64 {
 	for _, view := range running {
 		alive := slices.DeleteFunc(view.Voters(), func(voter uint64) bool { return running[voter] == nil })

@@ -24,8 +24,9 @@ type StoppedMember struct {
 	LostData bool              // the log may lack entries that the member has acknowledged
 }
 
-// ReadStopped reads a stopped member's data, and changes nothing. dataDir is the value of its --data-dir, and id is as
-// for ForceNewCluster. ReadStopped fails while a majority is running, because the result would be outdated at once.
+// ReadStopped reads a stopped member's data without changing it. dataDir is the value of its --data-dir, and id has the
+// same meaning as in ForceNewCluster. ReadStopped fails while a majority is running, because the result would
+// immediately be outdated.
 func ReadStopped(ctx context.Context, dataDir string, id uint64, log *zap.Logger) (*StoppedMember, error) {
 	if err := checkSwapped(dataDir); err != nil {
 		return nil, err
@@ -51,13 +52,14 @@ func ReadStopped(ctx context.Context, dataDir string, id uint64, log *zap.Logger
 		log.Warn("could not check that the other members are stopped", zap.Error(err))
 	}
 	if alive := running.majority(); alive != nil {
-		return nil, fmt.Errorf("members %v form a majority and are still accepting writes; stop all members first", alive)
+		return nil, fmt.Errorf("members %v form a majority and are still accepting writes; stop all members first",
+			alive)
 	}
 	return &StoppedMember{Loaded: loaded, Members: table, LostData: lostData}, nil
 }
 
 const noDataHint = "use another member; if no member has Pontoon's data because a swap did not complete, " +
-	"continue with etcd's own files, as docs/move-from-etcd.md describes"
+	"continue with etcd's own files, as described in docs/move-from-etcd.md"
 
 // checkSwapped returns an error if dataDir belongs to etcd, unless Pontoon's data has superseded etcd's.
 func checkSwapped(dataDir string) error {
@@ -71,6 +73,6 @@ func checkSwapped(dataDir string) error {
 	case config.LocateData(dataDir) == dataDir:
 		return fmt.Errorf("%s contains only etcd's data; %s", dataDir, noDataHint)
 	}
-	_, err = etcdswap.Dir(etcdDir).Pending(true) // fails if etcd may have run since
+	_, err = etcdswap.Dir(etcdDir).Pending(true) // fails if etcd may have run since the swap
 	return err
 }

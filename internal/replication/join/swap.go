@@ -288,7 +288,8 @@ func (w *swap) waitReason(own etcdswap.Ballot, round swapRound) string {
 
 	swapped := len(own.Counted(round.ballots))
 	if swapped >= own.Majority() {
-		return "waiting for the chosen member to create the cluster; if nothing happens, swap the remaining members" + details
+		return "waiting for the chosen member to create the cluster; " +
+			"if nothing happens, swap the remaining members" + details
 	}
 	return fmt.Sprintf("waiting until a majority of etcd's voters run Pontoon: %d of %d do, and %d are needed; "+
 		"swap the next member now, because this one is not ready until then", swapped, len(own.Voters), own.Majority()) + details

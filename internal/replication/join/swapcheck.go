@@ -17,21 +17,21 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// This file has the checks that a member runs before it locks etcd out. The dry run calls the exported ones.
+// This file contains the checks that a member runs before it locks etcd out. The dry run calls the exported ones.
 
 func leftUnchanged(err error) error {
 	return fmt.Errorf("%w: etcd's data was left unchanged: %w", storage.ErrRefused, err)
 }
 
-// etcdCanContinue reports whether etcd could be started again instead of this member. It cannot once a peer has shown that
-// Pontoon's cluster exists, even if the first attempt to join that cluster has failed.
+// etcdCanContinue reports whether etcd could be started again instead of this member. That is no longer possible once a
+// peer has shown that Pontoon's cluster exists, even if the first attempt to join that cluster has failed.
 func (w *swap) etcdCanContinue() bool { return w.source.InService() && w.joiner.OwnCluster == 0 }
 
 // canBePostponed reports whether the operator can keep using etcd while fixing a problem. Otherwise, a refusal would
-// prolong an outage, so the member refuses only what keeps it from starting at all.
+// prolong an outage, so the member refuses the swap only for problems that prevent it from starting at all.
 func (w *swap) canBePostponed() bool { return w.etcdCanContinue() && !w.Cfg.ForceNewCluster }
 
-// checkSettings returns an error if the settings do not suit etcd's version or its member list.
+// checkSettings returns an error if the settings are incompatible with etcd's version or its member list.
 func (w *swap) checkSettings() (err error) {
 	if w.Cfg.EnableV2 && w.etcdCanContinue() {
 		err = w.source.CheckV2()
@@ -42,8 +42,8 @@ func (w *swap) checkSettings() (err error) {
 	return err
 }
 
-// CheckPeerSettings returns an error if the member with the peer URL url could not communicate with the other members.
-// members includes that member. id is its identity for peers, or nil.
+// CheckPeerSettings returns an error if the member whose peer URL is url would be unable to communicate with the other
+// members. members includes that member. id is its identity for peers, or nil.
 func CheckPeerSettings(cfg *config.Config, id *identity.Identity, url string, members []membership.Member) error {
 	usesTLS := func(m membership.Member) bool { return strings.HasPrefix(cmp.Or(m.PeerURLs...), "https:") }
 	switch {
@@ -61,8 +61,8 @@ func CheckPeerSettings(cfg *config.Config, id *identity.Identity, url string, me
 	return id.CheckAsPeer(url)
 }
 
-// DiskNeeds returns the free space that a member needs for imported data. etcd's files provide none of that space,
-// because only the operator deletes them.
+// DiskNeeds returns the free space that a member needs for imported data. The space that etcd's files occupy does not
+// count as free, because only the operator deletes them.
 func DiskNeeds(cfg *config.Config, data *kv.State) space.Needs {
 	return space.Reserve(cfg.DiskReserve).NeedsFor(data.Memory(), data.History().Bytes())
 }
@@ -71,8 +71,9 @@ func DiskNeeds(cfg *config.Config, data *kv.State) space.Needs {
 func CheckFreeSpace(dir string, needed int64) (free int64, err error) {
 	free, err = storage.FreeSpace(dir)
 	if err == nil && free < needed {
-		err = fmt.Errorf("the member needs %d MiB of free disk space, including --disk-reserve, but only %d MiB are free; "+
-			"free some space (bytes or inodes), or enlarge the volume", (needed+1<<20-1)>>20, free>>20)
+		err = fmt.Errorf("the member needs %d MiB of free disk space, including --disk-reserve, "+
+			"but only %d MiB is free; free some space or inodes, or enlarge the volume",
+			(needed+1<<20-1)>>20, free>>20)
 	}
 	return free, err
 }
@@ -90,7 +91,7 @@ func (w *swap) checkDisk(data *kv.State) error {
 }
 
 // warnAboutEstimate is like warnAboutDisk, for a member that joins without reading etcd's data. The size of etcd's
-// database stands in for that of the data.
+// database serves as an estimate of the data size.
 func (w *swap) warnAboutEstimate() {
 	size, _, _ := w.dir.Sizes() // LockOut reports the same errors
 	w.warnAboutDisk(space.Reserve(w.Cfg.DiskReserve).NeedsFor(size, 0))
@@ -99,6 +100,6 @@ func (w *swap) warnAboutEstimate() {
 // warnAboutDisk logs a warning if the disk lacks the space that the member will need later.
 func (s *Starter) warnAboutDisk(needs space.Needs) {
 	if _, err := CheckFreeSpace(s.Disk.Dir, needs.Later); err != nil {
-		s.Log.Warn("disk space is short: writes may be rejected once the log has grown", zap.Error(err))
+		s.Log.Warn("disk space is short: writes may be rejected as the log grows", zap.Error(err))
 	}
 }

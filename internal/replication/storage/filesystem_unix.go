@@ -79,7 +79,7 @@ func hasLessThan(f *os.File, n int64) bool {
 // syncAll syncs all file systems.
 func syncAll() { syscall.Sync() }
 
-// tryLockShared locks an existing file against tryLockExclusive, and needs only the permission to read it. It takes
+// tryLockShared locks an existing file against tryLockExclusive, and needs only read permission. It takes
 // both kinds of lock, because fileutil chooses one of them at run time.
 func tryLockShared(path string) (*fileutil.LockedFile, error) {
 	f, err := os.Open(path)

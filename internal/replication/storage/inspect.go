@@ -11,7 +11,7 @@ import (
 // ErrNoData means that a member has never received the cluster's data, so it has not acknowledged any entry.
 var ErrNoData = errors.New("the member has not received any data")
 
-// Inspect reads the files of member id, which must be stopped. It needs only the permission to read them, and changes
+// Inspect reads the files of member id, which must be stopped. It needs only read permission and changes
 // nothing. The result is what Load would return or, if the member has lost data, what Salvage would return.
 func Inspect(dir string, id uint64, log *zap.Logger) (loaded *Loaded, lostData bool, err error) {
 	lock, err := lockDir(dir, tryLockShared)
@@ -37,7 +37,7 @@ func Inspect(dir string, id uint64, log *zap.Logger) (loaded *Loaded, lostData b
 	return loaded, true, err
 }
 
-// readUnchanged does the checks and the reads of Open and Load, but none of their repairs.
+// readUnchanged performs the same checks and reads as Open and Load, but repairs nothing.
 func (s *Store) readUnchanged() (*Loaded, error) {
 	if _, err := checkFormat(s.Dir); err != nil {
 		return nil, err
@@ -66,8 +66,8 @@ func (s *Store) checkNotInterrupted() error {
 	}
 	installing := hasOldLog && !hasLog
 	if forcing || retiring || installing {
-		return fmt.Errorf("%w: a crash has interrupted the replacement of the files in %s; "+
-			"to finish it, start only this member and stop it again", ErrRefused, s.Dir)
+		return fmt.Errorf("%w: a crash interrupted the replacement of the files in %s; "+
+			"to finish the replacement, start only this member, and then stop it again", ErrRefused, s.Dir)
 	}
 	return nil
 }

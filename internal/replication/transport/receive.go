@@ -72,7 +72,8 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 		mux.HandleFunc(pattern, t.forMembers(h))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		// A member that still runs etcd forwards lease requests here, and would take 404 to mean that the lease has expired.
+		// A member that still runs etcd forwards lease requests here, and would take a 404 to mean that the lease has
+		// expired.
 		http.Error(w, "this port is for members; the log shows the port for clients", http.StatusMisdirectedRequest)
 	})
 
@@ -157,12 +158,14 @@ func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (stat
 	return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
 }
 
-// stopFormerMember returns the HTTP status and the error for a member of the cluster that this one has replaced, by a
-// swap or by force. That member will never have a leader again, and would keep its clients' watches open forever. For
-// rafthttp, 410 means "you were removed", so the member exits, and its clients move to the other members.
+// stopFormerMember returns the HTTP status and the error for a member of the cluster that this cluster has replaced
+// through a swap or a forced recovery. That member will never have a leader again, and would keep its clients' watches
+// open forever. For rafthttp, 410 means "you were removed", so the member exits, and its clients move to the other
+// members.
 //
-// But the operator may have gone back to etcd, whose restored members have the same IDs as before, and may have missed
-// this member. So it sends 410 only after a majority has confirmed that its own cluster is still running.
+// However, the operator may have gone back to etcd and forgotten to stop this member, and the restored etcd members
+// have the same IDs as before. This member therefore sends 410 only after a majority has confirmed that its own cluster
+// is still running.
 func (t *Transport) stopFormerMember(ctx context.Context, id uint64, url string) (status int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, getTimeout)
 	defer cancel()
@@ -171,7 +174,8 @@ func (t *Transport) stopFormerMember(ctx context.Context, id uint64, url string)
 	}
 
 	if !t.Node.IsIDRemoved(id) { // only a swap keeps the former cluster's other members
-		t.Log.Error("a member still runs etcd, and was told to exit; keep its data, and replace its binary with Pontoon",
+		t.Log.Error("a member is still running etcd and was told to exit; "+
+			"keep its data, and replace its binary with Pontoon",
 			zap.Uint64("peer", id), zap.String("url", url))
 	}
 	return http.StatusGone, errors.New("that member's cluster was replaced")

@@ -16,8 +16,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// tightDisk returns a variable with which a member has the disk space to start, but not the space that it needs later.
-// The two differ by a segment and 1/16 of the reserve; the free space is in the middle.
+// tightDisk returns an environment variable that leaves a member enough disk space to start, but less than it needs
+// later. The two amounts differ by a segment and 1/16 of the reserve; the free space is halfway between them.
 func (c *cluster) tightDisk() string {
 	var disk syscall.Statfs_t
 	harness.Must(c, syscall.Statfs(c.TempDir(), &disk))

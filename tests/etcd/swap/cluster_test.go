@@ -206,7 +206,7 @@ func (c *cluster) endpoints() (urls []string) {
 	return urls
 }
 
-// placeLeader exchanges two entries of c.members, so that the leader is at a position, counted from 1.
+// placeLeader exchanges two entries of c.members so that the leader is at the given position, counting from 1.
 func (c *cluster) placeLeader(position int) {
 	c.Helper()
 	if position < 1 || position > len(c.members) {

@@ -14,8 +14,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The leader is lost, and one of the other two members is lagging. The newer of their logs takes the cluster back to
-// etcd, while clients keep writing and watching. Users that were created or changed in Pontoon work as they did there.
+// The leader is lost, and one of the other two members is lagging. The newer of their logs is used to go back to etcd
+// while clients keep writing and watching. Users that were created or changed in Pontoon work as they did there.
 func TestExportWithLaggingMember(t *testing.T) {
 	c := startEtcd(t)
 	killAll(c.members...)
@@ -78,7 +78,7 @@ func (m *member) dryRunPosition() (position []int) {
 	return position
 }
 
-// checkWatch checks that a watch returns the n revisions that follow a revision, in order.
+// checkWatch checks that a watch returns the n revisions that follow the given revision, in order.
 func checkWatch(t *testing.T, watch clientv3.WatchChan, after int64, n int) {
 	t.Helper()
 	for last := after + int64(n); after < last; {

@@ -10,7 +10,7 @@ import (
 // etcd is restored on two members, with the same IDs as before, while the first one still runs Pontoon. To that member,
 // they look like members that have yet to be swapped, but it must not tell them to exit.
 //
-// The leftover member is frozen during the restore. So it receives etcd's requests before it can notice that its own
+// The leftover member is frozen during the restore, so it receives etcd's requests before it can notice that its own
 // cluster is gone, however long the restore takes.
 func TestLeftoverMember(t *testing.T) {
 	for name, swap := range map[string]func(*cluster){
@@ -49,7 +49,7 @@ func TestLeftoverMember(t *testing.T) {
 	}
 }
 
-// swapMajority swaps the first two of three members, and moves Pontoon's leader to a position in c.members.
+// swapMajority swaps the first two of three members, and moves Pontoon's leader to the given position in c.members.
 func (c *cluster) swapMajority(leaderPosition int) {
 	c.Helper()
 	killAll(c.members[:2]...)

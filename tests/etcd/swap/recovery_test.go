@@ -116,7 +116,7 @@ func (m *member) restore(file string) {
 	m.launch(m.cluster.pontoon)
 }
 
-// restoreEtcd starts stopped members with etcd and a snapshot, and waits until they are ready.
+// restoreEtcd restores a snapshot on stopped members, starts etcd on them, and waits until they are ready.
 func (c *cluster) restoreEtcd(file string, members ...*member) {
 	c.Helper()
 	for _, m := range members {

@@ -12,7 +12,7 @@ import (
 	"pontoon/tests/internal/apps"
 )
 
-var leaderFlag = flag.Int("leader", 2, "`position` of etcd's leader in the order of TestWholeStory's swaps, from 1 to 3")
+var leaderFlag = flag.Int("leader", 2, "`position` of etcd's leader in TestWholeStory's swap order, from 1 to 3")
 
 const (
 	betweenMembers = 20 * time.Second
@@ -20,7 +20,7 @@ const (
 )
 
 // An operator follows the guide: a dry run, a swap with breaks between the members, and the way back to etcd. The
-// clients know all members, have the default backoff, and keep running throughout.
+// clients have the addresses of all members, use the default backoff, and keep running throughout.
 func TestWholeStory(t *testing.T) {
 	c := startEtcd(t)
 	applications := apps.New(t, c.endpoints())
@@ -65,9 +65,9 @@ func (s *story) swap() {
 	}
 	last.waitForEtcdExit()
 	start(s.pontoon, last)
-	s.takeBreak("the last swap") // by its end, a lease that Pontoon did not renew has expired
+	s.takeBreak("the last swap") // long enough for a lease to expire if Pontoon does not renew it
 	if n := s.apps.CompactedWatches(); n > 0 {
-		s.Fatalf("%d watches of the caches have ended with a compaction", n)
+		s.Fatalf("%d cache watches ended with a compaction error", n)
 	}
 }
 
@@ -86,7 +86,8 @@ func (s *story) goBack() {
 	s.checkClients("the way back")
 }
 
-// takeBreak checks that the clients work without the operator's next step, both at once and after betweenMembers.
+// takeBreak checks that the clients work before the operator takes the next step, both immediately and after
+// betweenMembers.
 func (s *story) takeBreak(after string) {
 	s.Helper()
 	over := time.After(betweenMembers)

@@ -25,7 +25,7 @@ const (
 )
 
 // streams are watches and lease renewals. The applications have both, too, but not enough of them to reach each member
-// in the short states of a swap.
+// during the brief phases of a swap.
 type streams struct {
 	t        *testing.T
 	client   *clientv3.Client
@@ -66,7 +66,7 @@ func (s *streams) report(name string, err error) {
 	}
 }
 
-// waitFor waits until each watch has returned a revision, and the lease has been renewed again.
+// waitFor waits until each watch has returned the given revision and the lease has been renewed again.
 func (s *streams) waitFor(revision int64) {
 	s.t.Helper()
 	renewals := s.renewals.Load()
@@ -94,7 +94,7 @@ func (s *streams) renew(ctx context.Context, lease clientv3.LeaseID) error {
 	return ctx.Err()
 }
 
-// run returns why the watch has ended. If the watch requires a leader, run resumes it whenever there was none.
+// run returns the error that ended the watch. If the watch requires a leader, run resumes it after each ErrNoLeader.
 func (w *watch) run(ctx context.Context, client *clientv3.Client) error {
 	if !w.requireLeader {
 		return w.follow(ctx, client)

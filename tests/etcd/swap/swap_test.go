@@ -112,8 +112,8 @@ func TestAllKilled(t *testing.T) {
 	}
 }
 
-// Two of three voters are enough, even if one of them is outdated. The dead voter exits if it returns with etcd, and
-// can be swapped later.
+// Two of three voters are enough, even if one of them is outdated. The dead voter exits if it comes back running etcd,
+// and can be swapped later.
 func TestDeadVoter(t *testing.T) {
 	c := startEtcd(t)
 	outdated, current, dead := c.members[0], c.members[1], c.members[2]
@@ -131,7 +131,7 @@ func TestDeadVoter(t *testing.T) {
 	dead.launch(c.etcd)
 	dead.waitForEtcdExit()
 	poll.Until(t, "a log message about the etcd member", func() bool { // it may have reached only one of the two
-		return strings.Contains(outdated.Stderr()+current.Stderr(), "a member still runs etcd, and was told to exit")
+		return strings.Contains(outdated.Stderr()+current.Stderr(), "is still running etcd and was told to exit")
 	})
 	w.waitForProgress()
 	start(c.pontoon, dead)
