@@ -186,6 +186,7 @@ func (r *run) checkCluster(peerID *identity.Identity) {
 	if r.cfg.ForceNewCluster && len(members) > 1 {
 		add(&r.Refused, "--force-new-cluster is only for a cluster that has lost its majority; remove it")
 	}
+	r.warnAboutUnstarted(members)
 
 	named := slices.DeleteFunc(slices.Clone(members), func(m membership.Member) bool { return m.Name != r.cfg.Name })
 	switch {
@@ -194,5 +195,15 @@ func (r *run) checkCluster(peerID *identity.Identity) {
 			"check that --name is correct and that the snapshot is from this cluster", len(named), r.cfg.Name)
 	case peerID != nil || !r.cfg.PeerTLS(): // otherwise the certificate is already listed as a problem
 		r.check(join.CheckPeerSettings(&r.cfg, peerID, cmp.Or(named[0].PeerURLs...), members))
+	}
+}
+
+// warnAboutUnstarted warns about members that were added to etcd but have never run. Such members have no name.
+func (r *run) warnAboutUnstarted(members []membership.Member) {
+	for _, m := range members {
+		if m.Name == "" {
+			add(&r.Warnings, "member %x is unstarted; if it is a voter, etcd may lose its majority at the first swap, "+
+				"so start it or remove it before you swap", m.ID)
+		}
 	}
 }

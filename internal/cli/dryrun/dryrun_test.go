@@ -54,7 +54,8 @@ func pretendEtcd(t *testing.T) string {
 		must(t, err)
 		must(t, members.Put([]byte("a"), []byte(`{"name":"a","peerURLs":["https://a:2380"]}`)))
 		must(t, members.Put([]byte("b"), []byte(`{"name":"b","peerURLs":["https://b:2380"]}`)))
-		return tx.Bucket([]byte("meta")).Put([]byte("confState"), []byte(`{"voters":[10,11]}`))
+		must(t, members.Put([]byte("c"), []byte(`{"peerURLs":["https://c:2380"]}`)))
+		return tx.Bucket([]byte("meta")).Put([]byte("confState"), []byte(`{"voters":[10,11,12]}`))
 	}))
 	content.Reset()
 	must(t, db.View(func(tx *bbolt.Tx) error {
@@ -118,6 +119,7 @@ func TestRun(t *testing.T) {
 		want                      string // a regular expression
 	}{
 		{verdict: GoAhead, want: "keys: 1.*needed: 2 MiB.*available: 410 MiB.*limit: 1024 MiB.*needed: 197 MiB"},
+		{verdict: GoAhead, want: "member c is unstarted"},
 		{variable: "ETCD_MAX_WALS=1", verdict: GoAhead, want: "--max-wals: one snapshot"},
 		{variable: "PONTOON_AUDIT_LOG=audit", verdict: GoAhead},
 		{variable: "PONTOON_BACKUP_DIR=no/backups", verdict: GoAhead, want: "backups would fail"},
