@@ -322,7 +322,7 @@ func verifyCommand() *cobra.Command {
 		Short: "check a backup or an etcd snapshot, or whether Pontoon can replace a running etcd",
 		Long:  verifyHelp,
 		Example: "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -\n" +
-			"  pontoon verify snapshot.db -- --config-file /etc/etcd/etcd.yaml",
+			"  pontoon verify snapshot.db -- --config-file /etc/etcd/etcd.yml",
 		Args: func(c *cobra.Command, args []string) error {
 			if isDryRun(c) {
 				return nil

@@ -57,7 +57,7 @@ func (r *run) readData() (data *kv.State, isIntact bool) {
 	if isTooLarge(err) {
 		r.Verdict = Unknown
 		add(&r.Memory, "the data needs more than the %s that can safely be loaded now; free some memory, "+
-			"or read the snapshot on a larger machine", mib(maxLoad))
+			"and retry", mib(maxLoad))
 		return nil, true
 	}
 	return data, r.check(err)

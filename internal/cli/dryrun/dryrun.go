@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -153,13 +154,20 @@ func (r *run) checkEnvironment(ctx context.Context) *identity.Identity {
 
 	for _, file := range append([]string{r.cfg.AuditLog}, r.cfg.LogOutputs...) {
 		if file != "" && file != config.Stderr && file != config.Stdout {
-			r.check(host.CheckWritable(file))
+			r.check(checkLogFile(file))
 		}
 	}
 	if r.check(backup.CheckFlags(ctx, &r.cfg)) {
 		r.checkBackupDir()
 	}
 	return peerID
+}
+
+func checkLogFile(path string) error {
+	if info, err := os.Stat(path); err == nil && info.IsDir() {
+		return fmt.Errorf("cannot write a log to %s, because it is a directory; name a file instead", path)
+	}
+	return host.CheckWritable(path)
 }
 
 // checkBackupDir only warns, because a member serves its clients even if its backups fail.

@@ -26,11 +26,13 @@ type Limits struct {
 }
 
 // TooLargeError indicates that the data exceeds Limits.Memory.
-type TooLargeError struct{ limit int64 }
+type TooLargeError struct {
+	Limit int64 // in bytes
+}
 
 func (e TooLargeError) Error() string {
-	return fmt.Sprintf("the data needs more than %d MiB of memory (--max-data-bytes); give all members more memory",
-		e.limit>>20)
+	return fmt.Sprintf("the data needs more than %d MiB of memory (--max-data-bytes); "+
+		"give all members more memory, and raise that setting if you have set it", e.Limit>>20)
 }
 
 // Backup is the content of a file.

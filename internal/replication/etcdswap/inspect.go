@@ -1,10 +1,12 @@
 package etcdswap
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	"go.etcd.io/bbolt"
@@ -116,5 +118,10 @@ func listedMembers(tx *bbolt.Tx) (members []membership.Member, err error) {
 		members = append(members, member)
 		return nil
 	})
-	return members, err
+	if err != nil {
+		return members, err
+	}
+	slices.SortFunc(members, func(a, b membership.Member) int { return cmp.Compare(a.ID, b.ID) })
+	table := membership.Table{ClusterID: 1, Members: members} // any cluster ID is valid except 0
+	return members, table.Check()
 }

@@ -254,6 +254,7 @@ func (f *FSM) publish() {
 		Applied:       state.Applied(),
 		Clock:         f.clockState(state),
 		Consistency:   f.checker.Summary(f.Config.ID),
+		DataBytes:     state.Memory(),
 		SnapshotBytes: state.SnapshotBytes(),
 		LatestBatch:   state.LatestBatch(f.Config.ID),
 	}

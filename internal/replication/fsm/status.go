@@ -19,6 +19,7 @@ type ApplyStatus struct {
 	Consistency consistency.Summary // the comparison of the data with that of other members
 	LatestBatch kv.BatchID          // the latest batch proposed with this member's ID
 
+	DataBytes     int64 // memory that the data uses, without the history
 	SnapshotBytes int64 // estimated size of a snapshot of the data
 }
 

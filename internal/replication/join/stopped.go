@@ -33,7 +33,7 @@ func ReadStopped(ctx context.Context, dataDir string, id uint64, log *zap.Logger
 	}
 	dir := config.LocateData(dataDir)
 	if _, err := os.Stat(filepath.Join(dir, "LOCK")); err != nil {
-		return nil, fmt.Errorf("%s is not the data directory of a member: %w", dir, err)
+		return nil, fmt.Errorf("%s is not the data directory of a member: %w; use the member's own --data-dir", dir, err)
 	}
 	loaded, lostData, err := storage.Inspect(dir, currentID(dir, id), log)
 	if errors.Is(err, storage.ErrNoData) {

@@ -14,7 +14,9 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/etcdswap"
 	"pontoon/internal/replication/transport"
@@ -76,8 +78,11 @@ func (w *swap) run(ctx context.Context) (*membership.Table, *kv.State, error) {
 	if w.Cfg.ForceNewCluster {
 		return w.continueAlone(ctx)
 	}
-	if round := w.poll(ctx); round.joined != nil { // this member's data is no longer needed
-		w.warnAboutEstimate()
+	round := w.poll(ctx)
+	if round.tooLarge != nil {
+		return nil, nil, leftUnchanged(round.tooLarge)
+	}
+	if round.joined != nil { // this member's data is no longer needed
 		return round.joined, nil, w.lockOut()
 	}
 
@@ -217,6 +222,7 @@ func (w *swap) publish(own etcdswap.Ballot) {
 // swapRound is the result of querying all other members once.
 type swapRound struct {
 	joined      *membership.Table // set if Pontoon's cluster exists, and this member has joined it
+	tooLarge    error             // set if that cluster has more data than this member can hold
 	ballots     []etcdswap.Ballot
 	instanceIDs map[uint64]uint64 // of this member and of those that have sent the ballots, by member ID
 	others      map[string]string // what each other member is doing, by URL
@@ -235,6 +241,9 @@ func (w *swap) poll(ctx context.Context) swapRound {
 				return round
 			}
 			round.joined = nil
+			if errors.As(err, new(etcdsnap.TooLargeError)) {
+				round.tooLarge = err
+			}
 		case peer.Info != nil && peer.Info.Ballot != nil && peer.Info.Ballot.Cluster == own.Cluster:
 			round.ballots = append(round.ballots, *peer.Info.Ballot)
 			round.instanceIDs[peer.Info.Ballot.Member] = peer.Info.Number
@@ -269,13 +278,23 @@ func (w *swap) join(ctx context.Context, peer transport.QueryResult) (*membershi
 		return nil, fmt.Errorf("%s is in another cluster; to restore a snapshot, restore it on every member", peer.URL)
 	}
 	// A restored directory has the same IDs as the original if the URLs and the cluster token are the same.
-	if self, _ := table.Get(w.Cfg.ID); hasOtherInstance(self, w.joiner.Number) && !w.Cfg.Replace {
+	self, _ := table.Get(w.Cfg.ID)
+	if hasOtherInstance(self, w.joiner.Number) && !w.Cfg.Replace {
 		return nil, fmt.Errorf("%s is in a cluster in which this member had different data; to restore a snapshot, "+
-			"restore it on every member; to rejoin that cluster instead, "+
+			"restore it on every member; to rejoin that cluster instead, if it is serving clients, "+
 			"start this member once with PONTOON_REPLACE=true", peer.URL)
 	}
 	w.joiner.OwnCluster = table.ClusterID
-	return w.joiner.join(ctx, peer.URL, table)
+
+	// A member with too little memory would make the whole cluster reject writes.
+	if self.InstanceID != w.joiner.Number && peer.Info.DataBytes > w.Cfg.MaxDataBytes {
+		return nil, etcdsnap.TooLargeError{Limit: w.Cfg.MaxDataBytes}
+	}
+	joined, err := w.joiner.join(ctx, peer.URL, table)
+	if err == nil {
+		w.warnAboutDisk(space.Reserve(w.Cfg.DiskReserve).NeedsFor(peer.Info.DataBytes, 0))
+	}
+	return joined, err
 }
 
 // waitReason says what this member is waiting for, and what the operator should do.

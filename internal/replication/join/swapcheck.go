@@ -90,13 +90,6 @@ func (w *swap) checkDisk(data *kv.State) error {
 	return err
 }
 
-// warnAboutEstimate is like warnAboutDisk, for a member that joins without reading etcd's data. The size of etcd's
-// database serves as an estimate of the data size.
-func (w *swap) warnAboutEstimate() {
-	size, _, _ := w.dir.Sizes() // LockOut reports the same errors
-	w.warnAboutDisk(space.Reserve(w.Cfg.DiskReserve).NeedsFor(size, 0))
-}
-
 // warnAboutDisk logs a warning if the disk lacks the space that the member will need later.
 func (s *Starter) warnAboutDisk(needs space.Needs) {
 	if _, err := CheckFreeSpace(s.Disk.Dir, needs.Later); err != nil {

@@ -29,6 +29,8 @@ type ClusterInfo struct {
 	Members *membership.Table `json:"membership,omitempty"`
 	// Committed is the index of the last entry that a running member knows to be committed.
 	Committed uint64 `json:"committed,string,omitempty"`
+	// DataBytes is how much memory a running member's data uses.
+	DataBytes int64 `json:"data_bytes,omitempty"`
 	// A member without data has no table. Instead, it sends its random instance ID (see
 	// membership.Member) and a description of the cluster that it could create.
 	Number  uint64 `json:"number,string,omitempty"`
@@ -68,7 +70,7 @@ func (t *Transport) WriteInfo(w http.ResponseWriter, _ *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	info := ClusterInfo{Member: uint64(t.ID), Members: table, Committed: t.Node.Committed()}
+	info := ClusterInfo{Member: uint64(t.ID), Members: table, Committed: t.Node.Committed(), DataBytes: t.Node.DataBytes()}
 	_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 }
 

@@ -192,7 +192,7 @@ func TestAddressesOfHost(t *testing.T) {
 
 // If another process has taken over a peer's address, its responses are not accepted, and its connection is not kept.
 func TestAddressOfAnotherMember(t *testing.T) {
-	for path, want := range map[string]string{"/own": "a member other than", "/unknown": "not a Pontoon peer"} {
+	for path, want := range map[string]string{"/own": "a member other than", "/unknown": "421 Misdirected"} {
 		a, b := newEnd(t, 1), newEnd(t, 2)
 		a.AddPeer(3, []string{b.url})
 		var id uint64

@@ -70,6 +70,7 @@ func (n *testNode) ReportUnreachable(uint64)                   {}
 func (n *testNode) ReportSnapshot(uint64, raft.SnapshotStatus) {}
 func (n *testNode) ReportDown(uint64)                          { n.down.Add(1) }
 func (n *testNode) Committed() uint64                          { return 0 }
+func (n *testNode) DataBytes() int64                           { return 0 }
 func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
 func (n *testNode) Refused(error)                              { n.refused.Add(1) }
 func (n *testNode) ConfirmLeader(context.Context) error {

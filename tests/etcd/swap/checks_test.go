@@ -1,6 +1,7 @@
 package swap
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -26,7 +27,7 @@ func (c *cluster) tightDisk() string {
 }
 
 func TestFailuresComeBeforeLockout(t *testing.T) {
-	c := newCluster(t)
+	c := newSerialCluster(t) // other tests would change the free space
 	c.create(1)
 	m := c.members[0]
 	m.stop()
@@ -56,7 +57,8 @@ func TestFailuresComeBeforeLockout(t *testing.T) {
 // If etcd cannot simply continue, a member only warns about the disk space that it will need later.
 func TestLaterSpaceNeverProlongsOutage(t *testing.T) {
 	const warning = "disk space is short"
-	c := startEtcd(t)
+	c := newSerialCluster(t) // other tests would change the free space
+	c.create(3)
 	first := c.members[0]
 	first.swap()
 	first.waitForLog("waiting until a majority")
@@ -81,4 +83,27 @@ func TestLaterSpaceNeverProlongsOutage(t *testing.T) {
 	first.restore(file)
 	first.waitForLog(warning)
 	first.waitForLog("waiting until a majority")
+}
+
+// A member that is swapped after the switch does not read etcd's data, so it checks the size of the cluster's data.
+func TestLateMemberChecksMemory(t *testing.T) {
+	c := startEtcd(t)
+	c.swapMajority(1)
+	client, err := c.members[0].connect("", "")
+	harness.Must(t, err)
+	for i := range 3 {
+		c.retry("put", func(ctx context.Context) error {
+			_, err := client.Put(ctx, fmt.Sprint("large", i), strings.Repeat("x", 1<<20))
+			return err
+		})
+	}
+
+	last := c.members[2]
+	last.waitForEtcdExit()
+	last.launch(c.pontoon, "--quota-backend-bytes=1048576")
+	if code := last.Wait(); code != 1 || !strings.Contains(last.Stderr(), "more memory") {
+		t.Fatalf("the exit code is %d; want an error about memory", code)
+	}
+	last.launch(c.pontoon)
+	last.waitReady()
 }

@@ -65,6 +65,12 @@ type member struct {
 func newCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	t.Parallel()
+	return newSerialCluster(t, flags...)
+}
+
+// newSerialCluster is like newCluster, but no other test runs at the same time.
+func newSerialCluster(t *testing.T, flags ...string) *cluster {
+	t.Helper()
 	c := &cluster{T: t, flags: flags, peerScheme: "http", pontoon: filepath.Join(t.TempDir(), "etcd")}
 	harness.Must(t, os.Symlink(pontoontest.Binary(t), c.pontoon))
 	if *etcdFlag != "" {
