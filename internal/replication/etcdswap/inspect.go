@@ -1,12 +1,10 @@
 package etcdswap
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 
 	"go.etcd.io/bbolt"
@@ -116,12 +114,10 @@ func listedMembers(tx *bbolt.Tx) (members []membership.Member, err error) {
 			return invalidMember(id, err)
 		}
 		members = append(members, member)
-		return nil
+
+		// The list can contain removed members whose URLs were reused, so each member is checked alone.
+		alone := membership.Table{ClusterID: 1, Members: []membership.Member{member}}
+		return alone.Check()
 	})
-	if err != nil {
-		return members, err
-	}
-	slices.SortFunc(members, func(a, b membership.Member) int { return cmp.Compare(a.ID, b.ID) })
-	table := membership.Table{ClusterID: 1, Members: members} // any cluster ID is valid except 0
-	return members, table.Check()
+	return members, err
 }
