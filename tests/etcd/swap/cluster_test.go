@@ -139,6 +139,9 @@ func (c *cluster) usePeerTLS() {
 func (c *cluster) create(n int) {
 	c.Helper()
 	c.bootstrap(n)
+	for _, m := range c.members {
+		m.saveSnapshot() // makes etcd commit the member list to its database, which is otherwise lost if a test kills it
+	}
 	if c.firstEtcd != c.etcd {
 		c.restart()
 	}
