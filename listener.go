@@ -177,15 +177,14 @@ func (s *server) addServers(reg *prometheus.Registry) error {
 	if err := s.addHealthServers(allMetrics); err != nil {
 		return err
 	}
-	monitoring := etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(allMetrics), Public: s.cfg.AsEtcd}
+	monitoring := etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(allMetrics), Public: s.cfg.PublicMetrics}
 	return s.addEtcdServer(rules, limits, monitoring, s.v1OnEtcdPort(handler))
 }
 
-// v1OnEtcdPort returns the handler for /v1 on the ports of etcd's API. They serve the HTTP API only with etcd's flags,
-// which cannot open a client port.
+// v1OnEtcdPort returns the handler for /v1 on the ports of etcd's API.
 func (s *server) v1OnEtcdPort(httpAPI http.Handler) http.Handler {
 	switch {
-	case !s.cfg.AsEtcd:
+	case !s.cfg.V1OnEtcdPorts:
 		return httpapi.WrongPort
 	case s.cfg.GatewayOff:
 		return httpapi.GatewayOff

@@ -24,9 +24,9 @@ type Endpoint struct {
 // HTTPPort returns the port of the HTTP API. Its address is empty if the API is disabled.
 func (c *Config) HTTPPort() Endpoint { return Endpoint{c.ListenClient, c.ClientFlag, c.Secure()} }
 
-// PeerPorts returns the ports for peers. There is only one, except with AsEtcd.
+// PeerPorts returns the ports for peers. There is only one, except with TLSByScheme.
 func (c *Config) PeerPorts() []Endpoint {
-	if !c.AsEtcd {
+	if !c.TLSByScheme {
 		return []Endpoint{{c.ListenPeer, c.PeerFlag, c.PeerTLS()}}
 	}
 	return c.endpoints(c.ListenPeer, c.PeerFlag, "--listen-peer-urls", c.PeerTLS())
@@ -39,7 +39,7 @@ func (c *Config) ListensWithSchemeOf(url string) bool {
 
 // ServesPeerURL reports whether this member can get a new peer URL without a restart.
 func (c *Config) ServesPeerURL(url string) bool {
-	if !c.AsEtcd {
+	if !c.TLSByScheme {
 		return membership.SameAddress(url, c.PeerURL())
 	}
 	return url == c.PeerURL() || slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool {
@@ -62,16 +62,16 @@ func (c *Config) debugPort() Endpoint { return Endpoint{Addr: c.ListenDebug, Fla
 
 // ClientPorts returns the total number of ports for both APIs. These ports share memory and file descriptors.
 func (c *Config) ClientPorts() int {
-	if c.AsEtcd && c.ListenClient == "" {
+	if c.V1OnEtcdPorts && c.ListenClient == "" {
 		return len(c.EtcdPorts())
 	}
 	return len(c.EtcdPorts()) + 1
 }
 
-// endpoints splits a list of addresses. With AsEtcd, they are URLs, and each has its own scheme.
+// endpoints splits a list of addresses. With TLSByScheme, they are URLs, and each has its own scheme.
 func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {
 	for _, addr := range splitList(list) {
-		if scheme, hostPort, isURL := strings.Cut(addr, "://"); c.AsEtcd && isURL {
+		if scheme, hostPort, isURL := strings.Cut(addr, "://"); c.TLSByScheme && isURL {
 			addr = hostPort
 			flag = etcdFlag
 			secure = scheme == "https"
@@ -91,7 +91,7 @@ func (c *Config) completeAddresses() error {
 	}
 
 	c.ClientFlag = "--listen-client"
-	if c.ListenClient == "" && !c.AsEtcd {
+	if c.ListenClient == "" && !c.V1OnEtcdPorts {
 		host := "127.0.0.1"
 		if c.Secure() || c.Insecure {
 			host = "" // all interfaces

@@ -3,6 +3,7 @@
 //
 //	config.go       Config, its flags, and their validation
 //	addresses.go    where the member listens, and which URLs it advertises
+//	behavior.go     everything in which a member behaves differently under pontoon etcd
 //	etcd.go         etcd's flags, variables and configuration file, for pontoon etcd
 //	etcdpeers.go    etcd's settings for the peer ports and for the first start
 //	etcdtable.go    which of etcd's settings are honored, ignored or refused
@@ -40,7 +41,7 @@ type Config struct {
 	Cluster      []membership.ClusterEntry // all members, this one included
 	ClusterToken string                    // distinguishes clusters whose members have the same URLs
 	wantsTLS     bool                      // Cluster was given with https URLs, which Cluster does not keep
-	firstStart   etcdSettings              // with AsEtcd; see ApplyFirstStart
+	firstStart   etcdSettings              // see ApplyFirstStart
 	HasPeerURL   bool                      // this member's URL in Cluster was configured, and is not the default
 	Join         bool                      // join a running cluster, and never create one
 	Moved        bool                      // Cluster has newer addresses than the member table
@@ -49,7 +50,7 @@ type Config struct {
 	BumpRevision int                       // how much higher the first revision is than that of InitialData
 
 	Port            int      // client port
-	ListenClient    string   // host:port; set by Parse if the flag is missing, except with AsEtcd
+	ListenClient    string   // host:port; set by Parse if the flag is missing, except with V1OnEtcdPorts
 	ClientFlag      string   // the flag that determined ListenClient, for error messages
 	ListenPeer      string   // see PeerPorts; set by Parse if the flag is missing
 	PeerFlag        string   // the flag that determined ListenPeer
@@ -65,6 +66,7 @@ type Config struct {
 	ForceNewCluster bool     // etcd's --force-new-cluster
 	EnableV2        bool     // etcd's --enable-v2, which indicates that etcd may have keys in its v2 store
 	Credentials
+	Behavior
 
 	Level            int    // highest feature level that this member supports
 	BackupDir        string // for scheduled backups, which are off if it is empty; set by Parse if the flag is missing
@@ -307,7 +309,7 @@ func (c *Config) limitFlags(fs *pflag.FlagSet) {
 // Parse applies args (without the program's name), then the variables in environ (in the format of os.Environ) for
 // flags that args does not set. It returns ErrHelp if args asks for help, and otherwise errors that wrap ErrUsage.
 //
-// If the first argument is "etcd", the settings are those of etcd, and the error is ErrHelp, ErrVersion or Refusals.
+// If the first argument is "etcd", the settings are etcd's, and the error is ErrEtcdHelp, ErrVersion or Refusals.
 func Parse(args, environ []string) (Config, error) {
 	if len(args) > 0 && args[0] == "etcd" {
 		return parseEtcd(args[1:], environ)
@@ -339,7 +341,7 @@ func (c Config) parse(args, environ []string) (Config, error) {
 			return c, usageError("--%s is empty; omit it to use the default", name)
 		}
 	}
-	if !c.AsEtcd {
+	if !c.MembersFromDisk {
 		c.HasPeerURL = fs.Changed("cluster")
 	} else if err := c.postponeFirstStart(); err != nil {
 		return c, err
@@ -418,7 +420,7 @@ func (c *Config) complete() error {
 	if err := c.checkLimits(); err != nil {
 		return err
 	}
-	if err := c.Credentials.check(); err != nil {
+	if err := c.checkCredentials(); err != nil {
 		return err
 	}
 	if err := c.completeAddresses(); err != nil {
@@ -435,7 +437,7 @@ func (c *Config) checkCluster() error {
 		return usageError("--id %d is not in --cluster, which lists %s; "+
 			"fix --id, or write it before the URL of this member: %d=URL",
 			c.ID, membership.DescribePeers(c.Cluster), c.ID)
-	case c.InitialData != "" && c.Join && !c.AsEtcd: // installers switch to "existing" after the first start
+	case c.InitialData != "" && c.Join && !c.MembersFromDisk: // installers switch to "existing" after the first start
 		return usageError("--initial-data and --join cannot be combined, because the cluster already has data")
 	case c.BumpRevision > 0 && c.InitialData == "":
 		return usageError("--bump-revision requires --initial-data")
@@ -512,7 +514,7 @@ func (c *Config) CommonFlags() map[string]string {
 // ApplyMemoryLimit adapts limits to the memory that the process may use, in bytes; 0 if that is unknown.
 func (c *Config) ApplyMemoryLimit(total int64) {
 	c.Memory = space.Memory(total)
-	quotaTooHigh := c.AsEtcd && total > 0 && c.MaxDataBytes > c.Memory.MaxData() // etcd's quota is sized for a disk
+	quotaTooHigh := c.capsDataLimit && total > 0 && c.MaxDataBytes > c.Memory.MaxData()
 	if c.MaxDataBytes == 0 || quotaTooHigh {
 		c.MaxDataBytes = c.Memory.MaxData()
 	}
@@ -608,5 +610,8 @@ func (c *Config) ElectionTimeout() time.Duration {
 	return time.Duration(2*c.ElectionTicks) * c.TickInterval
 }
 
+// AllowsAnonymous reports whether the flags let clients on other machines send requests without a token.
+func (c *Config) AllowsAnonymous() bool { return c.Insecure || c.OptionalTokens }
+
 // AlwaysAuthenticates reports whether the flags require client credentials even if the data has no tokens.
-func (c *Config) AlwaysAuthenticates() bool { return c.Secure() && !c.Insecure && !c.AsEtcd }
+func (c *Config) AlwaysAuthenticates() bool { return c.Secure() && !c.AllowsAnonymous() }

@@ -91,7 +91,7 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 func (c *Credentials) Secure() bool { return c.SecretFile != "" || c.Clients.Cert != "" }
 
 // PeerTLS reports whether this member has a certificate for peers.
-func (c *Credentials) PeerTLS() bool { return c.SecretFile != "" || c.ForPeers().Cert != "" }
+func (c *Config) PeerTLS() bool { return c.SecretFile != "" || c.ForPeers().Cert != "" }
 
 // ClientFlags returns the flags that a pontoon command needs to connect to a member with these credentials.
 func (c *Credentials) ClientFlags() string {
@@ -104,10 +104,10 @@ func (c *Credentials) ClientFlags() string {
 	return ""
 }
 
-// Schemes returns peer URLs with the schemes that this member uses to call them. With Pontoon's flags, members enable
+// Schemes returns peer URLs with the schemes that this member uses to call them. Without TLSByScheme, members enable
 // TLS without changing their URLs, so the schemes in the member table are ignored.
-func (c *Credentials) Schemes(urls []string) (out []string) {
-	if c.AsEtcd {
+func (c *Config) Schemes(urls []string) (out []string) {
+	if c.TLSByScheme {
 		return urls
 	}
 	scheme := "http"
@@ -122,22 +122,22 @@ func (c *Credentials) Schemes(urls []string) (out []string) {
 
 // ForPeers returns the certificate for the peer port. If Cert is empty, the certificate is issued from the cluster
 // secret, and CA, if set, has additional authorities to trust.
-func (c *Credentials) ForPeers() Certificate {
-	if c.Peers.Cert == "" && c.SecretFile == "" && !c.AsEtcd {
+func (c *Config) ForPeers() Certificate {
+	if c.Peers.Cert == "" && c.SecretFile == "" && !c.TLSByScheme {
 		return c.Clients
 	}
 	return c.Peers
 }
 
-func (c *Credentials) check() error {
+func (c *Config) checkCredentials() error {
 	switch {
-	case c.AsEtcd && (c.SecretFile != "" || c.Insecure):
+	case c.TLSByScheme && (c.SecretFile != "" || c.Insecure):
 		return usageError("PONTOON_SECRET_FILE and PONTOON_INSECURE cannot be combined with etcd's flags")
 	case c.CertAuth != "" && c.Clients.CA == "":
 		return usageError("--client-cert-auth requires --cert, --key and --ca")
 	case c.CertAuth != "" && !isValidCertAuth(c.CertAuth):
 		return usageError("--client-cert-auth must be cn or the name of a token, such as root, not %q", c.CertAuth)
-	case c.AsEtcd:
+	case c.TLSByScheme:
 		return nil // etcdSettings.certificate has checked the files
 	}
 
@@ -166,7 +166,7 @@ func (c *Config) checkExposed(e Endpoint) error {
 	if e.Addr == "" || IsLoopback(e.Addr) {
 		return nil
 	}
-	if c.Secure() || c.Insecure || c.AsEtcd {
+	if c.Secure() || c.AllowsAnonymous() {
 		return nil
 	}
 	return usageError(`%s (%s) is reachable from other machines but not protected; use one of
@@ -202,9 +202,9 @@ func isLoopbackHost(host string) bool {
 }
 
 // KnownHosts returns the host names in the configuration. Requests may have them in their Host header. It returns nil
-// if any name is allowed, which is etcd's default.
+// if any name is allowed.
 func (c *Config) KnownHosts() []string {
-	if c.AsEtcd && len(c.AllowedHosts) == 0 {
+	if c.anyHost && len(c.AllowedHosts) == 0 {
 		return nil
 	}
 	hosts := c.AdvertisedHosts()

@@ -5,9 +5,7 @@ import (
 	"path/filepath"
 )
 
-// With etcd's settings, a member keeps its files in DATA/member/pontoon, because scripts that were written for etcd
-// reset, move and restore a member through DATA/member.
-
+// inEtcdLayout returns where a member keeps its files with nestsDataDir, given the value of --data-dir.
 func inEtcdLayout(dir string) string { return filepath.Join(dir, "member", "pontoon") }
 
 // LocateData returns the directory that contains a member's files, given the value of --data-dir. It is dir itself,
@@ -22,7 +20,7 @@ func LocateData(dir string) string {
 // locateData sets DataDir and EtcdDir, given the value of --data-dir.
 func (c *Config) locateData(dir string) error {
 	c.DataDir = LocateData(dir)
-	if !c.AsEtcd && c.DataDir == dir {
+	if !c.nestsDataDir && c.DataDir == dir {
 		return nil
 	}
 	c.DataDir = inEtcdLayout(dir)

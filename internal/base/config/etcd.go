@@ -16,6 +16,9 @@ import (
 
 // This file translates etcd's settings into Pontoon's flags. etcdTable says what happens to each of them.
 
+// ErrEtcdHelp is returned by Parse if etcd's command line asks for help.
+var ErrEtcdHelp = errors.New("help was requested")
+
 // ErrVersion is returned by Parse if etcd's command line asks for the version.
 var ErrVersion = errors.New("the version was requested")
 
@@ -36,9 +39,10 @@ func (r Refusals) Unwrap() error { return ErrUsage }
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
 	c.AsEtcd = true
+	c.Behavior = etcdBehavior
 
 	s, unknownErr := readEtcdSettings(args, environ)
-	if errors.Is(unknownErr, ErrHelp) || errors.Is(unknownErr, ErrVersion) {
+	if errors.Is(unknownErr, ErrEtcdHelp) || errors.Is(unknownErr, ErrVersion) {
 		return c, unknownErr
 	}
 	if s == nil {
@@ -81,7 +85,7 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed; "+
 				"for commands such as status and undo, run this binary under the name pontoon", args[i])
 		case name == "h", name == "help":
-			return nil, ErrHelp
+			return nil, ErrEtcdHelp
 		case name == "version":
 			return nil, ErrVersion
 		case hasValue: // --name=value

@@ -35,7 +35,7 @@ func TestHasPeerURL(t *testing.T) {
 		{"etcd", "ETCD_INITIAL_CLUSTER=default=http://localhost:1", true},
 	} {
 		cfg, err := Parse(strings.Fields(c.args), strings.Fields(c.variable))
-		if err == nil && cfg.AsEtcd {
+		if err == nil && cfg.MembersFromDisk {
 			err = cfg.ApplyFirstStart()
 		}
 		if err != nil || cfg.HasPeerURL != c.want {

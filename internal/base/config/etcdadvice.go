@@ -45,6 +45,14 @@ var etcdWordings = []struct{ pontoon, etcd string }{
 // character before it.
 var commandOrFlag = regexp.MustCompile(`\b(?:etcdctl|etcdutl|pontoon) [a-z]+ [^;")]*|(^|[\s("])--([a-z][a-z-]*)`)
 
+// Reword returns message with the flags and commands that work for this member.
+func (c *Config) Reword(message string) string {
+	if !c.rewordsAdvice {
+		return message
+	}
+	return EtcdAdvice(message)
+}
+
 // EtcdAdvice returns message with Pontoon's flags replaced by settings that a member accepts when it runs as etcd.
 func EtcdAdvice(message string) string {
 	if !strings.Contains(message, "--") {

@@ -47,8 +47,8 @@ func (c *Config) postponeFirstStart() error {
 	return nil
 }
 
-// ApplyFirstStart sets ID, Cluster, HasPeerURL and Join from etcd's settings for the first start. It requires AsEtcd.
-// The error wraps ErrUsage.
+// ApplyFirstStart sets ID, Cluster, HasPeerURL and Join from etcd's settings for the first start. It requires
+// MembersFromDisk. The error wraps ErrUsage.
 //
 // A member's ID in a new cluster is its position among the sorted names. Package join looks up the IDs in an existing
 // cluster.

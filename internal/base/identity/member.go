@@ -48,7 +48,7 @@ func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, e
 			Hosts:           hosts(c),
 			ForPeers:        dir == "",
 			Log:             log,
-			NeedsClientCert: c.AsEtcd,
+			NeedsClientCert: c.OptionalTokens, // the certificate may be all that protects the port
 			MinTLS:          c.MinTLS,
 			MaxTLS:          c.MaxTLS,
 			CipherSuites:    c.CipherSuites,

@@ -47,10 +47,6 @@ type Log struct {
 // SetMember changes the member ID in all later lines, including those of derived loggers. Only JSON lines contain it.
 func (l *Log) SetMember(id uint64) { l.member.Store(id) }
 
-// Reword passes every line through f, including those of derived loggers and of Last. Call it before the log is used.
-// The lines are already encoded, so f must not add characters that JSON escapes.
-func (l *Log) Reword(f func(line string) string) { l.lines.reword = f }
-
 // memberEncoder adds the current member ID to each line.
 type memberEncoder struct {
 	zapcore.Encoder
@@ -127,7 +123,7 @@ func MonitorDropped(ctx context.Context, log *zap.Logger, dropped func() int64) 
 // lines is a zapcore.WriteSyncer that never blocks on out.
 type lines struct {
 	out     io.Writer
-	reword  func(string) string // optional; see Log.Reword
+	reword  func(string) string // optional; see Open
 	midLine bool                // the last write ended in the middle of a line; owned by run
 	wakeC   chan struct{}       // capacity 1: signals that run has work
 	dropped atomic.Int64

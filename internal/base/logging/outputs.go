@@ -10,9 +10,20 @@ import (
 	"pontoon/internal/base/config"
 )
 
-// OpenOutputs returns a writer for New that writes to all outputs, even if some of them fail. Files stay open until the
+// Open returns the log that cfg describes, for the member with the given ID. Every line passes through cfg.Reword.
+func Open(cfg config.Config, member uint64) (*Log, error) {
+	out, err := openOutputs(cfg.LogOutputs, cfg.LogRotation)
+	if err != nil {
+		return nil, err
+	}
+	log := New(out, cfg.LogFormat, cfg.LogLevel, member)
+	log.lines.reword = cfg.Reword
+	return log, nil
+}
+
+// openOutputs returns a writer for New that writes to all outputs, even if some of them fail. Files stay open until the
 // process ends. They are rotated unless rotation is nil.
-func OpenOutputs(outputs []string, rotation *config.LogRotation) (io.Writer, error) {
+func openOutputs(outputs []string, rotation *config.LogRotation) (io.Writer, error) {
 	var all []zapcore.WriteSyncer
 	for _, output := range outputs {
 		w, err := openOutput(output, rotation)

@@ -18,21 +18,23 @@ func TestOutputs(t *testing.T) {
 	if err := os.WriteFile(paths[0], []byte("earlier\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out, err := OpenOutputs(paths, nil)
+	cfg, err := config.Parse([]string{"etcd", "--log-outputs", strings.Join(paths, ",")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	log := New(out, "auto", zap.InfoLevel, 1)
-	log.Reword(strings.NewReplacer("before", "after").Replace)
-	log.With(zap.String("hint", "before")).Info("before")
-	log.Last("before")
+	log, err := Open(cfg, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log.With(zap.String("hint", "fix --id")).Info("fix --id")
+	log.Last("fix --id")
 	if err := log.Sync(); err != nil {
 		t.Fatal(err)
 	}
 
 	for i, start := range []string{"earlier\n{", "{"} {
 		text, err := os.ReadFile(paths[i])
-		if err != nil || !strings.HasPrefix(string(text), start) || strings.Count(string(text), "after") != 3 {
+		if err != nil || !strings.HasPrefix(string(text), start) || strings.Count(string(text), "fix --name") != 3 {
 			t.Errorf("%s has %q, %v", paths[i], text, err)
 		}
 	}
@@ -40,7 +42,7 @@ func TestOutputs(t *testing.T) {
 
 func TestOutputRotation(t *testing.T) {
 	dir := t.TempDir()
-	out, err := OpenOutputs([]string{filepath.Join(dir, "log")}, &config.LogRotation{MaxSize: 1})
+	out, err := openOutputs([]string{filepath.Join(dir, "log")}, &config.LogRotation{MaxSize: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +58,7 @@ func TestOutputRotation(t *testing.T) {
 
 func TestOutputCannotBeOpened(t *testing.T) {
 	for _, rotation := range []*config.LogRotation{nil, {}} {
-		if _, err := OpenOutputs([]string{filepath.Join(os.DevNull, "log")}, rotation); err == nil {
+		if _, err := openOutputs([]string{filepath.Join(os.DevNull, "log")}, rotation); err == nil {
 			t.Errorf("no error with rotation %v", rotation)
 		}
 	}

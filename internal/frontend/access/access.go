@@ -79,15 +79,15 @@ type Access struct {
 // certificates from another authority, there is no root token: a client's certificate names its token instead.
 func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logger) *Access {
 	a := &Access{Tokens: tokens, Log: log, CertAuth: cfg.CertAuth}
-	if id == nil || cfg.Insecure || cfg.AsEtcd {
+	if id == nil || cfg.AllowsAnonymous() {
 		a.Hosts = cfg.KnownHosts()
-		a.Local = !cfg.Insecure && !cfg.AsEtcd
+		a.Local = !cfg.AllowsAnonymous()
 	}
 	if id != nil {
 		a.Trusts = id.Trusts
 		a.Open = cfg.Insecure
 	}
-	if id != nil && !cfg.AsEtcd {
+	if id != nil && !cfg.OptionalTokens {
 		a.Root = id.Tokens
 		a.Cluster = cfg.ClusterToken
 	}

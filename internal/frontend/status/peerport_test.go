@@ -16,20 +16,22 @@ import (
 // A member warns once, as soon as clients need tokens but peers need no certificates.
 func TestPeerPortWarning(t *testing.T) {
 	certificate := config.Certificate{Cert: "cert"}
+	byScheme := config.Behavior{TLSByScheme: true, OptionalTokens: true}
 	for name, c := range map[string]struct {
 		credentials config.Credentials
+		behavior    config.Behavior
 		want        int
 	}{
-		"no TLS":               {config.Credentials{Insecure: true}, 1},
-		"TLS only for clients": {config.Credentials{AsEtcd: true, Clients: certificate}, 1},
-		"TLS only for peers":   {config.Credentials{AsEtcd: true, Peers: certificate}, 0},
-		"secret":               {config.Credentials{SecretFile: "secret"}, 0},
-		"optional tokens":      {config.Credentials{SecretFile: "secret", Insecure: true}, 0},
+		"no TLS":               {config.Credentials{Insecure: true}, config.Behavior{}, 1},
+		"TLS only for clients": {config.Credentials{Clients: certificate}, byScheme, 1},
+		"TLS only for peers":   {config.Credentials{Peers: certificate}, byScheme, 0},
+		"secret":               {config.Credentials{SecretFile: "secret"}, config.Behavior{}, 0},
+		"optional tokens":      {config.Credentials{SecretFile: "secret", Insecure: true}, config.Behavior{}, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			data := &replica.Replica{State: kv.NewClusterState()}
-			cfg := &config.Config{ListenPeer: ":9021", Credentials: c.credentials}
+			cfg := &config.Config{ListenPeer: ":9021", Credentials: c.credentials, Behavior: c.behavior}
 			r := &Reporter{o: Options{Config: cfg, Data: data, Log: zap.New(core)}}
 			go r.MonitorPeerPort(t.Context())
 			time.Sleep(time.Minute)

@@ -9,10 +9,11 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// With etcd's settings, a member that has no member table finds its cluster without the settings for the first start.
+// With MembersFromDisk, a member that has no member table finds its cluster without the settings for the first start.
 func TestRecordedPeers(t *testing.T) {
 	c := newFakeCluster(t, 3)
-	c.cfg.AsEtcd = true
+	c.cfg.MembersFromDisk = true
+	c.cfg.TLSByScheme = true
 	c.cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: "http://" + freePort(t)}} // as after config.Parse
 	_, err := c.start()
 	must(t, err)

@@ -63,7 +63,7 @@ func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Con
 // not.
 func (s *Starter) checkCluster(ctx context.Context, table, last *membership.Table) error {
 	cfg := s.Cfg
-	if cfg.Replace || cfg.AsEtcd {
+	if cfg.Replace || cfg.MembersFromDisk {
 		cfg.Cluster = withCurrentIDs(cfg, last)
 	} else {
 		cfg.Cluster = withSuccessors(cfg, last)
@@ -86,7 +86,7 @@ func (s *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 		return nil
 	}
 
-	if moved && !cfg.HasPeerURL && !cfg.AsEtcd {
+	if moved && !cfg.HasPeerURL {
 		return fmt.Errorf("%w: %s belongs to the cluster of %s, but --cluster is not set; "+
 			"start this member with its original flags, or choose another --data-dir to run a separate cluster",
 			storage.ErrRefused, cfg.DataDir, describeMembers(s.Cfg, table))

@@ -19,12 +19,12 @@ import (
 // The flags stay the same, as they must in Kubernetes. After a replacement, therefore, the ID in the data directory
 // takes precedence over --id.
 
-// Identify returns cfg with the member's current ID. With etcd's flags, a member that has data also gets the peers that
-// were recorded at its last start, which it needs if it has no readable snapshot with a member table.
+// Identify returns cfg with the member's current ID. With MembersFromDisk, a member that has data also gets the peers
+// that were recorded at its last start, which it needs if it has no readable snapshot with a member table.
 func Identify(cfg config.Config) config.Config {
 	cfg.FlagID = cfg.ID
 	owner := storage.ReadOwner(cfg.DataDir)
-	idFromDisk := cfg.AsEtcd && owner.MemberID != 0 // etcd's flags have no IDs
+	idFromDisk := cfg.MembersFromDisk && owner.MemberID != 0
 	if owner.FlagID == cfg.ID || idFromDisk {
 		cfg.Rename(owner.MemberID)
 	}

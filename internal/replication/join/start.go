@@ -81,7 +81,7 @@ func (s *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 // member still starts, because it may be needed for the majority that corrects the URL.
 func (s *Starter) checkScheme() {
 	url := s.Cfg.PeerURL()
-	if s.Cfg.AsEtcd && len(s.Cfg.OtherURLs()) > 0 && !s.Cfg.ListensWithSchemeOf(url) {
+	if s.Cfg.TLSByScheme && len(s.Cfg.OtherURLs()) > 0 && !s.Cfg.ListensWithSchemeOf(url) {
 		s.Log.Warn("no URL in --listen-peer-urls has the scheme of this member's peer URL, so the others cannot "+
 			"connect to it; fix --listen-peer-urls, or change the peer URL with etcdctl member update",
 			zap.String("url", url))
@@ -98,12 +98,12 @@ func (s *Starter) checkLoaded(ctx context.Context, loaded *storage.Loaded, enter
 
 	// The last change may be committed even if this log does not contain the commit index yet.
 	last := loaded.TableAt(math.MaxUint64)
-	if !s.Cfg.AsEtcd || s.Cfg.Moved {
+	if !s.Cfg.MembersFromDisk || s.Cfg.Moved {
 		if err := s.checkCluster(ctx, table, last); err != nil {
 			return err
 		}
 	} else if !entered {
-		// etcd's flags describe only the initial cluster, so the ports are opened again for the members in the table.
+		// The flags describe only the initial cluster, so the ports are opened again for the members in the table.
 		s.closePorts()
 		if err := s.reopen(last); err != nil {
 			return err
@@ -151,7 +151,7 @@ func (s *Starter) load(ctx context.Context) (*storage.Loaded, *membership.Table,
 // applyFirstStart applies etcd's settings for the first start. It opens the ports again, so that they accept the
 // certificates of the members in these settings.
 func (s *Starter) applyFirstStart() error {
-	if !s.Cfg.AsEtcd {
+	if !s.Cfg.MembersFromDisk {
 		return nil
 	}
 	s.closePorts()
@@ -191,7 +191,7 @@ func (s *Starter) resume(ctx context.Context, meta storage.Metadata) (*membershi
 // newJoiner returns a joiner for a data directory with this instance ID.
 func (s *Starter) newJoiner(instanceID uint64) *Joiner {
 	j := &Joiner{Cfg: *s.Cfg, Number: instanceID, Known: s.Disk.SalvageTable().Members, Call: s.Call, Log: s.Log}
-	if s.Cfg.AsEtcd && !s.Cfg.Moved {
+	if s.Cfg.MembersFromDisk && !s.Cfg.Moved {
 		j.OwnCluster = storage.ReadOwner(s.Disk.Dir).ClusterID
 	}
 	return j
@@ -211,7 +211,7 @@ func (s *Starter) initialize(ctx context.Context, j *Joiner) (*membership.Table,
 
 	j.Cfg.ClusterToken = token
 	j.MayBootstrap = !s.Cfg.Join
-	j.FindID = s.Cfg.AsEtcd
+	j.FindID = s.Cfg.MembersFromDisk
 	table, err := s.enter(ctx, j)
 	if err != nil {
 		return nil, err
@@ -335,13 +335,13 @@ func (s *Starter) rename(id uint64) error {
 	return nil
 }
 
-// reopen opens the ports again. With etcd's flags, or if --cluster lists no other member, the peer port then accepts
-// the certificates of the members in table. With etcd's flags, reopen also records these members for Identify.
+// reopen opens the ports again. With MembersFromDisk, or if --cluster lists no other member, the peer port then accepts
+// the certificates of the members in table. With MembersFromDisk, reopen also records these members for Identify.
 func (s *Starter) reopen(table *membership.Table) error {
-	if s.Cfg.AsEtcd || len(s.Cfg.OtherURLs()) == 0 {
+	if s.Cfg.MembersFromDisk || len(s.Cfg.OtherURLs()) == 0 {
 		s.Cfg.Cluster = tablePeers(s.Cfg, table)
 	}
-	if s.Cfg.AsEtcd {
+	if s.Cfg.MembersFromDisk {
 		if err := s.Disk.RecordPeers(s.Cfg.Cluster); err != nil {
 			return err
 		}

@@ -19,9 +19,9 @@ type PeerClient struct {
 	// Plain allows requests without TLS to members that do not use it yet, while a cluster changes
 	// from one to the other.
 	Plain bool
-	// AsEtcd selects etcd's rule: the scheme of a URL decides whether a request uses TLS. Otherwise, the scheme is
+	// TLSByScheme lets the scheme of a URL decide whether a request uses TLS. Otherwise, the scheme is
 	// ignored, and a member that has an Identity uses TLS.
-	AsEtcd bool
+	TLSByScheme bool
 
 	resolver *resolver   // only tests set it
 	log      *zap.Logger // if set, failed DNS lookups are logged here
@@ -30,7 +30,7 @@ type PeerClient struct {
 // withScheme returns url with the scheme that this member uses to call it.
 func (c PeerClient) withScheme(url string) string {
 	switch {
-	case c.AsEtcd:
+	case c.TLSByScheme:
 		return url
 	case c.Identity == nil:
 		return membership.WithScheme("http", url)
@@ -43,7 +43,7 @@ type tlsError string
 
 func (e tlsError) Error() string { return string(e) }
 
-// errNoCertificate occurs only with AsEtcd.
+// errNoCertificate occurs only with TLSByScheme.
 const errNoCertificate tlsError = "the peer has an https URL, but this member has no certificate for peers: " +
 	"start it with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
 
@@ -51,7 +51,7 @@ const errNoCertificate tlsError = "the peer has an https URL, but this member ha
 type tlsErrors struct{ peerIsPlain, peerRequiresTLS, unknownAuthority tlsError }
 
 func (c PeerClient) tlsErrors() tlsErrors {
-	if c.AsEtcd {
+	if c.TLSByScheme {
 		return tlsErrors{
 			peerIsPlain: "the peer does not use TLS, but its peer URL uses https: " +
 				"restart it with that URL in --listen-peer-urls, or correct the URL with etcdctl member update",
