@@ -20,7 +20,7 @@ type Behavior struct {
 	anyHost       bool // without AllowedHosts, requests may have any Host header
 	capsDataLimit bool // MaxDataBytes is reduced to what fits into memory
 	nestsDataDir  bool // the files are in member/pontoon below --data-dir
-	rewordsAdvice bool // see Config.Reword
+	rewordsAdvice bool // see Reword
 }
 
 // etcdBehavior is everything in which pontoon etcd differs from pontoon, once etcd's settings have been translated.

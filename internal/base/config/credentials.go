@@ -25,9 +25,6 @@ type Credentials struct {
 	// empty, such certificates grant nothing.
 	CertAuth string
 
-	// AsEtcd selects etcd's rules. Clients need no token until authentication is enabled. Peers and clients use TLS
-	// independently. If Clients has a CA, each client needs a certificate.
-	AsEtcd       bool
 	MinTLS       uint16   // lowest TLS version for clients; zero selects the default
 	MaxTLS       uint16   // highest TLS version for clients; zero means no limit
 	CipherSuites []uint16 // for clients with TLS 1.2; nil selects the default

@@ -38,7 +38,6 @@ func (r Refusals) Unwrap() error { return ErrUsage }
 // error, the returned Config reflects the settings that were not refused.
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
-	c.AsEtcd = true
 	c.Behavior = etcdBehavior
 
 	s, unknownErr := readEtcdSettings(args, environ)
@@ -56,7 +55,7 @@ func parseEtcd(args, environ []string) (Config, error) {
 		err = c.checkOverlaps()
 	}
 	if err != nil { // unlike the errors above, it names Pontoon's flags
-		err = errors.New(EtcdAdvice(strings.TrimPrefix(err.Error(), "usage: ")))
+		err = errors.New(c.Reword(strings.TrimPrefix(err.Error(), "usage: ")))
 	}
 
 	if err := errors.Join(unknownErr, translateErr, err); err != nil {

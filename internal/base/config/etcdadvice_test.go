@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -18,22 +19,26 @@ func TestEtcdAdvice(t *testing.T) {
 		`{"msg":"--cluster is wrong (--disk-reserve)"}`:    `{"msg":"--initial-cluster is wrong (PONTOON_DISK_RESERVE)"}`,
 		"run pontoon members add --id 4 URL; fix --ca":     "run pontoon members add --id 4 URL; fix --trusted-ca-file",
 		"(etcdctl endpoint status --cluster) or --moved":   "(etcdctl endpoint status --cluster) or PONTOON_MOVED=true",
+		"d/member/pontoon is empty, so use --replace":      "d/member/pontoon is empty, so use PONTOON_REPLACE=true",
 		"/data/a--id is locked; see --log-level, --prefix": "/data/a--id is locked; see --log-level, --prefix",
 	} {
-		if got := EtcdAdvice(message); got != want {
+		if got := etcdBehavior.Reword(message); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
+		}
+		if got := (Behavior{}).Reword(message); got != message {
+			t.Errorf("with Pontoon's flags, %q becomes %q", message, got)
 		}
 	}
 }
 
 func TestEtcdAdviceForEveryFlag(t *testing.T) {
 	new(Default()).flagSet().VisitAll(func(f *pflag.Flag) {
-		advice := EtcdAdvice("--" + f.Name)
+		advice := etcdBehavior.Reword("--" + f.Name)
 		name, _, _ := strings.Cut(advice, "=")
 		setting, _ := findEtcdSetting(strings.TrimPrefix(name, "--"))
 		works := name == Variable(f.Name) || setting.treatment == honored || setting.treatment == firstStart
-		if !works || EtcdAdvice(advice) != advice {
-			t.Errorf("--%s becomes %s, and then %s", f.Name, advice, EtcdAdvice(advice))
+		if !works || etcdBehavior.Reword(advice) != advice {
+			t.Errorf("--%s becomes %s, and then %s", f.Name, advice, etcdBehavior.Reword(advice))
 		}
 	})
 }
@@ -48,13 +53,14 @@ func TestEtcdAdviceInUsageErrors(t *testing.T) {
 
 // An entry in etcdWordings silently stops matching if its message is rephrased.
 func TestEtcdWordingsMatchMessages(t *testing.T) {
+	lineBreakInString := regexp.MustCompile(`" ?\+\n\t+"`)
 	var source strings.Builder
 	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.Contains(path, "etcdadvice") {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		source.Write(text)
+		source.Write(lineBreakInString.ReplaceAll(text, nil))
 		return err
 	})
 	if err != nil {

@@ -102,17 +102,17 @@ func (r *run) checkMember(ctx context.Context) {
 // check records each line of err as a problem, and reports whether err is nil.
 func (r *run) check(err error) bool {
 	if err != nil {
-		r.Problems = append(r.Problems, items(err.Error())...)
+		r.Problems = append(r.Problems, r.items(err.Error())...)
 	}
 	return err == nil
 }
 
-func (r *run) warn(text string) { r.Warnings = append(r.Warnings, items(text)...) }
+func (r *run) warn(text string) { r.Warnings = append(r.Warnings, r.items(text)...) }
 
 // items splits a member's message into lines, and replaces Pontoon's flags with etcd's settings.
-func items(message string) (lines []string) {
+func (r *run) items(message string) (lines []string) {
 	for line := range strings.Lines(message) {
-		lines = append(lines, config.EtcdAdvice(strings.TrimPrefix(strings.TrimSpace(line), "usage: ")))
+		lines = append(lines, r.cfg.Reword(strings.TrimPrefix(strings.TrimSpace(line), "usage: ")))
 	}
 	return lines
 }
@@ -187,7 +187,7 @@ func (r *run) checkBackupDir() {
 func (r *run) checkCluster(peerID *identity.Identity) {
 	members, err := r.dir.InspectSnapshot(r.snapshot, r.cfg.EnableV2)
 	if err != nil {
-		for _, problem := range items(err.Error()) {
+		for _, problem := range r.items(err.Error()) {
 			add(&r.Problems, "etcd's data: %s", problem)
 		}
 	}

@@ -3,8 +3,10 @@ package join
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/storage"
 )
@@ -31,5 +33,23 @@ func TestRecordedPeers(t *testing.T) {
 		if peers := storage.ReadPeers(c.cfg.DataDir); len(peers) != 3 || peers[2].URL != moved {
 			t.Errorf("a member that has %s recorded %v", state, peers)
 		}
+	}
+}
+
+// pontoon members remove needs a client port, which etcd's flags do not open.
+func TestLostDataAdviceNamesEtcdctl(t *testing.T) {
+	cfg, err := config.Parse([]string{"etcd"}, nil)
+	must(t, err)
+	cfg.Rename(0xab)
+	self := membership.Member{ID: cfg.ID, InstanceID: 1, PeerURLs: []string{cfg.PeerURL()}}
+
+	err = CheckJoin(&membership.Table{Members: []membership.Member{self}}, cfg, 2, "http://peer:2380")
+	if err == nil {
+		t.Fatal("a member that has lost its data may join")
+	}
+	const want = "Check --data-dir and that the disk is mounted. Only if the data is lost, " +
+		"start it once with PONTOON_REPLACE=true, or run etcdctl member remove ab and etcdctl member add"
+	if got := cfg.Reword(err.Error()); !strings.HasSuffix(got, want) {
+		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }

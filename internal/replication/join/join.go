@@ -395,11 +395,6 @@ func CheckJoin(table *membership.Table, cfg config.Config, instanceID uint64, pe
 		return fmt.Errorf("the cluster of %s does not contain member %d; to add it: %s; "+
 			"if you expected another cluster, fix --cluster or check whether the listed members were started with old data directories",
 			describeMembers(&cfg, table), cfg.ID, addCommand(&cfg, table, cfg.ID, cfg.PeerURL()))
-	case lostData && cfg.AsEtcd:
-		return fmt.Errorf("%w: member %s already exists in the cluster of %s, but its data directory %s is empty. "+
-			"Check --data-dir and that the disk is mounted. Only if the data is lost, start it once with PONTOON_REPLACE=true, "+
-			"or run etcdctl member remove %x and etcdctl member add",
-			storage.ErrRefused, cfg.Name, withScheme(&cfg, peer), cfg.DataDir, cfg.ID)
 	case lostData:
 		return fmt.Errorf("%w: member %d already exists in the cluster of %s, but its data directory %s is empty. "+
 			"Check --id, --cluster-token, --data-dir and that the disk is mounted. Only if the data is lost, "+

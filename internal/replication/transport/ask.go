@@ -240,7 +240,7 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 func (c PeerClient) statusError(resp *http.Response, from *Config, url string) error {
 	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10)) // may be incomplete
 	if strings.HasPrefix(string(text), identity.OnlyTLS) {
-		return fmt.Errorf("%s: %w", url, c.tlsErrors().peerRequiresTLS)
+		return fmt.Errorf("%s: %w", url, c.reword(errPeerRequiresTLS))
 	}
 	if resp.StatusCode == http.StatusNotFound { // for example from the client port
 		return fmt.Errorf("%s is %w (it returned %s); "+

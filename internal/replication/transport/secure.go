@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 )
@@ -19,18 +20,21 @@ type PeerClient struct {
 	// Plain allows requests without TLS to members that do not use it yet, while a cluster changes
 	// from one to the other.
 	Plain bool
-	// TLSByScheme lets the scheme of a URL decide whether a request uses TLS. Otherwise, the scheme is
-	// ignored, and a member that has an Identity uses TLS.
-	TLSByScheme bool
 
+	behavior config.Behavior
 	resolver *resolver   // only tests set it
 	log      *zap.Logger // if set, failed DNS lookups are logged here
+}
+
+// NewPeerClient returns the client for a member's configuration. id is its identity for peers, or nil without TLS.
+func NewPeerClient(cfg *config.Config, id *identity.Identity) PeerClient {
+	return PeerClient{Identity: id, Plain: cfg.Insecure, behavior: cfg.Behavior}
 }
 
 // withScheme returns url with the scheme that this member uses to call it.
 func (c PeerClient) withScheme(url string) string {
 	switch {
-	case c.TLSByScheme:
+	case c.behavior.TLSByScheme:
 		return url
 	case c.Identity == nil:
 		return membership.WithScheme("http", url)
@@ -43,32 +47,18 @@ type tlsError string
 
 func (e tlsError) Error() string { return string(e) }
 
-// errNoCertificate occurs only with TLSByScheme.
-const errNoCertificate tlsError = "the peer has an https URL, but this member has no certificate for peers: " +
-	"start it with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+const (
+	errPeerIsPlain tlsError = "the peer does not use TLS: start it with the --secret-file of this member, " +
+		"or start this one with --insecure as well until all others have one"
+	errPeerRequiresTLS tlsError = "the peer requires TLS, but this member does not use it: " +
+		"start it with the --secret-file of the others, or with --cert, --key and --ca"
+	errUnknownAuthority tlsError = "the peer has a different secret; compare --secret-file of both"
+	errNoCertificate    tlsError = "the peer has an https URL, but this member has no certificate for peers: " +
+		"start it with --peer-cert, --peer-key and --peer-ca"
+)
 
-// tlsErrors are the errors whose advice depends on the kind of settings.
-type tlsErrors struct{ peerIsPlain, peerRequiresTLS, unknownAuthority tlsError }
-
-func (c PeerClient) tlsErrors() tlsErrors {
-	if c.TLSByScheme {
-		return tlsErrors{
-			peerIsPlain: "the peer does not use TLS, but its peer URL uses https: " +
-				"restart it with that URL in --listen-peer-urls, or correct the URL with etcdctl member update",
-			peerRequiresTLS: "the peer requires TLS, but its peer URL uses http: " +
-				"correct the URL with etcdctl member update, or restart the peer with that URL in --listen-peer-urls",
-			unknownAuthority: "the peer's certificate is from an unknown authority; " +
-				"compare its --peer-cert-file with this member's --peer-trusted-ca-file",
-		}
-	}
-	return tlsErrors{
-		peerIsPlain: "the peer does not use TLS: start it with the --secret-file of this member, " +
-			"or start this one with --insecure as well until all others have one",
-		peerRequiresTLS: "the peer requires TLS, but this member does not use it: " +
-			"start it with the --secret-file of the others, or with --cert, --key and --ca",
-		unknownAuthority: "the peer has a different secret; compare --secret-file of both",
-	}
-}
+// reword adapts the advice in e to this member's flags. The log does that itself, but e also reaches clients.
+func (c PeerClient) reword(e tlsError) tlsError { return tlsError(c.behavior.Reword(string(e))) }
 
 // explainTLSError converts an error of a connection to a tlsError if TLS is the cause.
 func (c PeerClient) explainTLSError(err error) error {
@@ -77,9 +67,9 @@ func (c PeerClient) explainTLSError(err error) error {
 	var invalid *tls.CertificateVerificationError
 	switch {
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return c.tlsErrors().peerIsPlain
+		return c.reword(errPeerIsPlain)
 	case errors.As(err, &unknown):
-		return c.tlsErrors().unknownAuthority
+		return c.reword(errUnknownAuthority)
 	case errors.As(err, &invalid):
 		return tlsError("invalid peer certificate: " + invalid.Err.Error() + compare)
 	case strings.Contains(err.Error(), "remote error: tls:"): // crypto/tls has no type for it

@@ -28,6 +28,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
@@ -500,6 +501,10 @@ func TestTLSErrorsAreExplained(t *testing.T) {
 
 // With etcd's settings, only the scheme decides whether a request uses TLS, and the advice names etcd's settings.
 func TestSchemeDecidesWithEtcdSettings(t *testing.T) {
+	cfg, err := config.Parse([]string{"etcd"}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
 	ours, theirs := secured(t, secret.New()), secured(t, secret.New())
 	const reached = "not a Pontoon peer address"
 	for _, c := range []struct {
@@ -514,7 +519,7 @@ func TestSchemeDecidesWithEtcdSettings(t *testing.T) {
 		{ours, theirs, "https", "--peer-trusted-ca-file"},
 	} {
 		url := membership.WithScheme(c.scheme, listenAs(t, c.they))
-		_, err := PeerClient{Identity: c.we, TLSByScheme: true}.Query(t.Context(), url)
+		_, err := NewPeerClient(&cfg, c.we).Query(t.Context(), url)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", url, err, c.want)
 		}
