@@ -25,9 +25,13 @@ func TestDocsNames(t *testing.T) {
 	t.Chdir(root)
 	all, byDir := testsByDirectory(t)
 	all = append(all, "TestName") // a placeholder
-	docs, err := filepath.Glob("docs/*.md")
-	if err != nil || len(docs) == 0 {
-		t.Fatal("no documents: ", err)
+	var docs []string
+	for _, pattern := range []string{"docs/*.md", "docs/*/*.md"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil || len(found) == 0 {
+			t.Fatalf("no documents match %s: %v", pattern, err)
+		}
+		docs = append(docs, found...)
 	}
 	for _, page := range append(docs, "ARCHITECTURE.md", "CONTRIBUTING.md", "Makefile", ".ci/run") {
 		text := read(t, page)
