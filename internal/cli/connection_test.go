@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
+
+	"pontoon/client"
 )
 
 func TestOnlyListener(t *testing.T) {
@@ -21,6 +25,21 @@ func TestOnlyListener(t *testing.T) {
 	} {
 		if got := onlyListener(x.addr, x.others); got != x.want {
 			t.Errorf("%s and %s: %v", x.addr, x.others, got)
+		}
+	}
+}
+
+// explain recognizes the texts of the standard library's errors.
+func TestConnectionErrorsGetHints(t *testing.T) {
+	untrusted := httptest.NewTLSServer(nil)
+	defer untrusted.Close()
+	for url, want := range map[string]string{"http://127.0.0.1:0": "--endpoints", untrusted.URL: access} {
+		_, err := http.Get(url)
+		if err == nil {
+			t.Fatalf("the request to %s succeeded", url)
+		}
+		if got := explain(&client.Error{Detail: err.Error()}, nil); !strings.Contains(got.Error(), want) {
+			t.Errorf("%q lacks the hint %q", got, want)
 		}
 	}
 }

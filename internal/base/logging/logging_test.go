@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync"
@@ -148,5 +150,20 @@ func TestServerLogLevels(t *testing.T) {
 	}
 	if got := strings.Join(levels, " "); got != "error error debug" {
 		t.Errorf("levels %s", got)
+	}
+}
+
+// ErrorLog recognizes the text with which net/http reports a panic.
+func TestHandlerPanicIsLogged(t *testing.T) {
+	core, logs := observer.New(zapcore.ErrorLevel)
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("boom") }))
+	server.Config.ErrorLog = ErrorLog(zap.New(core))
+	server.Start()
+	defer server.Close()
+	if _, err := server.Client().Get(server.URL); err == nil {
+		t.Fatal("the request succeeded")
+	}
+	if logs.FilterMessage("a request handler panicked").Len() != 1 {
+		t.Errorf("the log contains %v", logs.All())
 	}
 }

@@ -3,6 +3,7 @@ package transport
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/binary"
 	"errors"
@@ -33,6 +34,7 @@ import (
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
@@ -523,5 +525,59 @@ func TestSchemeDecidesWithEtcdSettings(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", url, err, c.want)
 		}
+	}
+}
+
+// Both sides recognize the errors with which crypto/tls reports a missing certificate.
+func TestMissingCertificateIsExplained(t *testing.T) {
+	id := secured(t, secret.New())
+	core, logs := observer.New(zap.ErrorLevel)
+	server := httptest.NewUnstartedServer(nil)
+	server.Listener = identity.Listen(server.Listener, id.PeerPortTLS(nil), false, 4, zap.New(core))
+	server.Start()
+	defer server.Close()
+
+	conn, err := tls.Dial("tcp", server.Listener.Addr().String(), &tls.Config{InsecureSkipVerify: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_, err = conn.Read(make([]byte, 1)) // with TLS 1.3, the rejection arrives after the handshake
+	err = PeerClient{Identity: id}.explainTLSError(err)
+	if !strings.Contains(err.Error(), "the peer rejected this member's certificate") {
+		t.Errorf("the caller reports: %v", err)
+	}
+	poll.Until(t, "a log message", func() bool { return logs.FilterMessageSnippet("without a certificate").Len() > 0 })
+}
+
+// rafthttp delivers the header of package recovery, both in hellos and in consecutive appends.
+func TestHandshakeSurvivesStreams(t *testing.T) {
+	for stream, typ := range map[string]raftpb.MessageType{"message": recovery.Hello, "msgapp": raftpb.MsgApp} {
+		t.Run(stream, func(t *testing.T) {
+			// rafthttp falls back to other connections, so this stream must be the only one from a to b.
+			a, b := newEnd(t, 1), newEnd(t, 2)
+			mux := http.NewServeMux()
+			mux.Handle("/raft/stream/"+stream+"/", a.Handler(nil))
+			server := httptest.NewServer(mux)
+			defer server.Close()
+			defer a.Stop() // ends the stream, for which Close waits
+			a.AddPeer(2, unreachableURL)
+			b.AddPeer(1, []string{server.URL})
+
+			handshake := recovery.NewHandshake(1, recovery.NewStartLog)
+			one := new(uint64(1))
+			poll.Until(t, "two messages", func() bool {
+				m := &raftpb.Message{Type: typ.Enum(), From: one, To: new(uint64(2)), Term: one, LogTerm: one}
+				handshake.Stamp(m)
+				a.Send([]*raftpb.Message{m})
+				return len(b.node.received) >= 2
+			})
+			for i := range 2 {
+				m := <-b.node.received
+				if _, stamped := recovery.Sender(m); !stamped || m.GetLogTerm() != 1 {
+					t.Errorf("message %d has lost its header or its log term: %v", i, m)
+				}
+			}
+		})
 	}
 }

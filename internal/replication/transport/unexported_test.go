@@ -15,7 +15,7 @@ Read Transport.Start in the new version of rafthttp, and then do one of the foll
   - If rafthttp now accepts a RoundTripper or a dialer, use that, and delete setUnexported and this test.
   - Otherwise, make usePools set every field through which rafthttp opens connections, and update this test.
   - If neither is possible, keep the previous version of go.etcd.io/etcd/server/v3 in go.mod.
-Then run all tests of this package, and update docs/decisions/transport.md.`
+Then run all tests of this package, and update docs/contributing/workarounds.md.`
 
 // rafthttp has the fields that usePools sets, and no other round trippers or probers, which would bypass the dialer.
 func TestRafthttpFields(t *testing.T) {
