@@ -9,7 +9,6 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend/access"
 )
 
 // ProposeOrRead returns a Proposer that proposes commands to s, except for transactions that change nothing. For those,
@@ -57,7 +56,7 @@ var rejections = map[kv.Refusal]error{
 	kv.RefusedExpired:        errs.IdempotencyExpired,
 	kv.RefusedTooManyResults: errs.TooManyIdempotencyKeys,
 	kv.RefusedForbidden:      errs.Forbidden,
-	kv.RefusedLastToken: &access.Error{
+	kv.RefusedLastToken: &errs.Error{
 		Err:    errs.BadRequest,
 		Detail: "at least one token must have all rights, no TTL and no quota; otherwise nobody could create tokens",
 		Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`,
@@ -66,12 +65,12 @@ var rejections = map[kv.Refusal]error{
 	kv.RefusedTooManyTokens: errs.TooManyTokens,
 	kv.RefusedNoUser:        errs.TokenNotFound,
 	kv.RefusedNoRole:        errs.TokenNotFound,
-	kv.RefusedTooManyGrants: &access.Error{
+	kv.RefusedTooManyGrants: &errs.Error{
 		Err: errs.BadRequest,
 		Detail: fmt.Sprintf("a user can have at most %d roles, and a role at most %d permissions with %d KiB in total",
 			kv.MaxRoles, kv.MaxRoleGrants, kv.MaxTokenSize>>10),
 	},
-	kv.RefusedUserQuota: &access.Error{
+	kv.RefusedUserQuota: &errs.Error{
 		Err:    errs.BadRequest,
 		Detail: "a token with a quota cannot have a password or roles",
 	},
@@ -91,7 +90,7 @@ func rejection(res *kv.Result) error {
 func CheckPeerURL(s string) error {
 	u, err := url.Parse(s)
 	if err != nil || !isPeerURL(u) {
-		return &access.Error{
+		return &errs.Error{
 			Err:    errs.BadRequest,
 			Detail: "the peer URL must have the form http://HOST:PORT, not " + errs.Quote(s),
 			Hint:   "use the address where the other members can reach the new one, such as http://10.0.0.4:12379",

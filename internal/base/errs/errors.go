@@ -1,8 +1,9 @@
 // Package errs declares every error that clients can get, once: its code, title, text, outcome and hint. The HTTP
 // status follows from the code.
 //
-// The member returns these errors, wrapped with the operation ("put: %w") or followed by details ("%w: member 7"). The
-// HTTP API gets its responses from [Find], and package etcdapi has a table with etcd's errors.
+// The member returns these errors, wrapped with the operation ("put: %w") or followed by details ("%w: member 7"). An
+// [Error] replaces the text or the hint. The HTTP API gets its responses from [Find], and package etcdapi has a table
+// with etcd's errors.
 package errs
 
 import (
@@ -175,6 +176,23 @@ var (
 		"the connection was closed before the response: read the key before you retry")
 )
 
+// Error describes one occurrence of a declared error more precisely. If an Error wraps another, clients get the hint of
+// the outer one.
+type Error struct {
+	Err    error  // a declared error, or an error that wraps one
+	Detail string // what has happened; the default is the text of Err
+	Hint   string // what the client or the operator can do; the default is the declared hint
+}
+
+func (e *Error) Error() string {
+	if e.Detail != "" {
+		return e.Detail
+	}
+	return e.Err.Error()
+}
+
+func (e *Error) Unwrap() error { return e.Err }
+
 // CompactedError is Compacted with the newest revision whose changes are gone.
 type CompactedError struct{ Compact int64 }
 
@@ -226,7 +244,8 @@ func declare(code api.Code, outcome api.Outcome, title, text, hint string) error
 //lint:ignore ST1012 In this package, the names of errors have no prefix.
 var HeapLow = fmt.Errorf("%w: too few members have free memory", MemoryLow)
 
-// Find returns the response for err: that of the declared error which it wraps, otherwise of Internal.
+// Find returns the response for err: that of the declared error which it wraps, otherwise of Internal. The hint is
+// always the declared one, even if err is an [Error].
 func Find(err error) api.Error {
 	d := find(err)
 	switch { // errors of a context come last, because they say little about the request

@@ -106,16 +106,6 @@ type Tokens interface {
 	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
 }
 
-// Error is one of the errors in package errs, with the details of one occurrence.
-type Error struct {
-	Err    error
-	Detail string
-	Hint   string // what the client or the operator can do; the default is the usual hint for Err
-}
-
-func (e *Error) Error() string { return e.Detail }
-func (e *Error) Unwrap() error { return e.Err }
-
 // CheckHost rejects a Host header that somebody else could have registered, unless it is one of Hosts.
 func (a *Access) CheckHost(host string) error {
 	if a.Hosts == nil || host == "" {
@@ -133,7 +123,7 @@ func (a *Access) CheckHost(host string) error {
 		return nil
 	}
 	name := url.PathEscape(host)
-	return &Error{
+	return &errs.Error{
 		Err:    errs.HostNotAllowed,
 		Detail: "host name not allowed: " + errs.Quote(name),
 		Hint:   "start the member with --allowed-hosts " + name + ", or use its IP address",

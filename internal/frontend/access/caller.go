@@ -45,7 +45,7 @@ var (
 )
 
 // ErrUnknownToken also ends a request whose token was deleted, or whose secret was replaced.
-var ErrUnknownToken error = &Error{
+var ErrUnknownToken error = &errs.Error{
 	Err:    errs.Unauthenticated,
 	Detail: "the token is unknown, deleted or expired",
 }
@@ -202,9 +202,9 @@ func (c *Caller) CanWrite() bool {
 // MissingRight returns the error for a client without a right. A client without a token is asked for one.
 func (c *Caller) MissingRight(right string) error {
 	if c.Token.Name == Anonymous {
-		return &Error{Err: errs.Unauthenticated, Detail: "a request without a token lacks the right " + right}
+		return &errs.Error{Err: errs.Unauthenticated, Detail: "a request without a token lacks the right " + right}
 	}
-	e := &Error{Err: errs.Forbidden, Detail: "the token " + c.Token.Name + " lacks the right " + right}
+	e := &errs.Error{Err: errs.Forbidden, Detail: "the token " + c.Token.Name + " lacks the right " + right}
 	if right == ForKeys || right == readKeys {
 		e.Hint = "this token can " + describe(c.Token.Rights.Grants) +
 			"; use another one, or ask an administrator for one (POST /v1/tokens)"
@@ -247,7 +247,7 @@ func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
 	a := c.Access
 	host := c.host()
 	if !a.lookups.Acquire(host, MaxLookups) {
-		return nil, &Error{Err: errs.Overloaded, Detail: "too many requests with unknown tokens"}
+		return nil, &errs.Error{Err: errs.Overloaded, Detail: "too many requests with unknown tokens"}
 	}
 	defer a.lookups.Release(host)
 	if err := c.refresh(deadline); err != nil {
@@ -272,7 +272,7 @@ func (c *Caller) lookupToken() (*kv.Token, error) {
 	case len(c.Authorization) == 0:
 		return c.certificateToken()
 	case !c.hasBearerToken():
-		return nil, &Error{Err: errs.Unauthenticated, Detail: "header Authorization: expected Bearer and a token"}
+		return nil, &errs.Error{Err: errs.Unauthenticated, Detail: "header Authorization: expected Bearer and a token"}
 	}
 
 	text := c.bearerToken()
@@ -326,7 +326,7 @@ func (c *Caller) certificateToken() (*kv.Token, error) {
 	if name != Anonymous {
 		return nil, ErrUnknownToken
 	}
-	return nil, &Error{Err: errs.Unauthenticated, Detail: "missing token"}
+	return nil, &errs.Error{Err: errs.Unauthenticated, Detail: "missing token"}
 }
 
 // certificate returns the client's certificate if it is valid, and otherwise nil.

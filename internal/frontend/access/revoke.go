@@ -51,7 +51,7 @@ func (c *Caller) StillAllowed() error {
 	case c.used == nil:
 		return nil
 	case !allowsReading(now, c.used.add(nil)):
-		return &Error{Err: errs.Forbidden, Detail: "the user " + now.Name + " has lost the right " + readKeys}
+		return &errs.Error{Err: errs.Forbidden, Detail: "the user " + now.Name + " has lost the right " + readKeys}
 	}
 	return c.checkRight(&now.Rights, c.used.right)
 }

@@ -305,7 +305,7 @@ func (c *Call) limitReached(limit int, what, hint string) error {
 	if c.req.Token != nil && c.req.Principal() != "" {
 		detail += ", of which a token can use at most half"
 	}
-	return &httpError{err: errs.Overloaded, detail: detail, hint: hint}
+	return &errs.Error{Err: errs.Overloaded, Detail: detail, Hint: hint}
 }
 
 func (c *Call) endOnConn() {

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"pontoon/api"
+	"pontoon/internal/base/errs"
 )
 
 // listBackups lists the scheduled backups that this member can read. The list reveals the number of keys over time, so
@@ -18,7 +19,7 @@ func (c *Call) listBackups() error {
 	defer cancel()
 	list, err := backups.List(ctx)
 	if err != nil {
-		return &httpError{err: err, hint: "check that this member can read its --backup-dir, or ask another member"}
+		return &errs.Error{Err: err, Hint: "check that this member can read its --backup-dir, or ask another member"}
 	}
 	return c.writeJSON(http.StatusOK, api.BackupList{Backups: list})
 }

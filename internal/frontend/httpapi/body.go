@@ -27,11 +27,11 @@ func (a *httpAPI) putBuffer(buf *[]byte) {
 // bodyTooLarge returns the error for a body that exceeds the limit, with the flag that raises it.
 func (c *Call) bodyTooLarge(limit int64) error {
 	detail := "the body exceeds the limit of " + strconv.FormatInt(limit, 10) + " bytes"
-	failure := &httpError{err: errs.TooLarge, detail: detail}
+	failure := &errs.Error{Err: errs.TooLarge, Detail: detail}
 	if limit == c.api.limits.MaxValueBytes {
-		failure.detail += " for a value (--max-value-bytes)"
+		failure.Detail += " for a value (--max-value-bytes)"
 	} else {
-		failure.hint = "send a smaller body"
+		failure.Hint = "send a smaller body"
 	}
 	return failure
 }
@@ -50,9 +50,9 @@ func (c *Call) reserveBody(n int) error {
 		if err := budget.CheckGrowth(c.req.Principal(), c.bodyBytes, int64(n)); err != nil {
 			return err
 		}
-		return &httpError{
-			err: errs.Overloaded,
-			detail: "request bodies on this member have reached the limit of " +
+		return &errs.Error{
+			Err: errs.Overloaded,
+			Detail: "request bodies on this member have reached the limit of " +
 				strconv.FormatInt(budget.Limit, 10) + " bytes",
 		}
 	}

@@ -12,17 +12,14 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/frontend/access"
 )
 
 // statusClientClosed is used only in metrics: the client left before the response.
 const statusClientClosed = 499
 
-// httpError is a declared error with the details of one occurrence.
+// httpError adds the parts of an error response that only the HTTP API has.
 type httpError struct {
 	err       error
-	detail    string        // the default is the text of err
-	hint      string        // the default is the hint of err
 	allow     string        // the header Allow, with errs.MethodNotAllowed
 	current   int64         // mod revision of the key, with errs.Precondition
 	outcome   api.Outcome   // the default is the outcome of err
@@ -31,17 +28,11 @@ type httpError struct {
 	firstLine string        // replaces `title: detail` in the plain text of raftexample's calls
 }
 
-func (e *httpError) Error() string {
-	if e.detail != "" {
-		return e.detail
-	}
-	return e.err.Error()
-}
-
+func (e *httpError) Error() string { return e.err.Error() }
 func (e *httpError) Unwrap() error { return e.err }
 
 func badRequest(detail string) error {
-	return &httpError{err: errs.BadRequest, detail: detail}
+	return &errs.Error{Err: errs.BadRequest, Detail: detail}
 }
 
 // fail sends the response for an error. No part of a response may have been written before.
@@ -50,13 +41,10 @@ func (c *Call) fail(err error) {
 	failure, ok := errors.AsType[*httpError](err)
 	if !ok {
 		failure = &httpError{err: err}
-		if denied, ok := errors.AsType[*access.Error](err); ok {
-			failure.hint = denied.Hint
-		}
 	}
 
-	if failure.hint != "" {
-		p.Hint = failure.hint
+	if specific, ok := errors.AsType[*errs.Error](err); ok && specific.Hint != "" {
+		p.Hint = specific.Hint
 	} else if p.Code == api.CodeUnauthenticated && c.onEtcdPort {
 		p.Hint = logInAsUser
 	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {

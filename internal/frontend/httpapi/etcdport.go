@@ -85,10 +85,10 @@ func (c *Call) checkEtcdPortCall() error {
 	if isV1 && listed && !refusesChange {
 		return nil
 	}
-	return &httpError{
-		err:    errs.PathNotFound,
-		detail: "the etcd port does not serve " + c.r.Method + " " + c.route.path,
-		hint:   "use etcdctl for leases, locks, users and changes to the members, or " + openClientPort,
+	return &errs.Error{
+		Err:    errs.PathNotFound,
+		Detail: "the etcd port does not serve " + c.r.Method + " " + c.route.path,
+		Hint:   "use etcdctl for leases, locks, users and changes to the members, or " + openClientPort,
 	}
 }
 
@@ -98,7 +98,7 @@ func (c *Call) checkEtcdPortOrigin() error {
 	asChange := *c.r
 	asChange.Method = http.MethodPost
 	if err := c.api.origins.Check(&asChange); err != nil {
-		return &httpError{err: errs.CrossOrigin, detail: err.Error()}
+		return &errs.Error{Err: errs.CrossOrigin, Detail: err.Error()}
 	}
 	return nil
 }
@@ -112,9 +112,9 @@ func (c *Call) checkEtcdPortRights() error {
 	if !reserved || c.req.Token.Rights.Includes(&kv.AllRights) {
 		return nil
 	}
-	return &httpError{
-		err:  c.req.MissingRight("to back up users or to restore a whole backup on the etcd port"),
-		hint: "use a --user with the role root, or restore selected keys with --prefix",
+	return &errs.Error{
+		Err:  c.req.MissingRight("to back up users or to restore a whole backup on the etcd port"),
+		Hint: "use a --user with the role root, or restore selected keys with --prefix",
 	}
 }
 

@@ -47,15 +47,15 @@ func (c *Call) checkTime() error {
 	if !c.opt.at.After(now) {
 		return nil
 	}
-	return &httpError{
-		err:    errs.FutureRevision,
-		hint:   "check the time zone, and the clocks",
-		detail: "the time is in the future; on this member, it is " + now.UTC().Format(time.RFC3339),
+	return &errs.Error{
+		Err:    errs.FutureRevision,
+		Hint:   "check the time zone, and the clocks",
+		Detail: "the time is in the future; on this member, it is " + now.UTC().Format(time.RFC3339),
 	}
 }
 
 // beyondHistory returns the error for a time or revision that is older than the history.
-func beyondHistory(h kv.History) *httpError {
+func beyondHistory(h kv.History) *errs.Error {
 	detail := fmt.Sprintf("the history only reaches back to revision %d", h.Compacted())
 	if h.Compacted() == 0 {
 		detail = "the history reaches back to the empty store at revision 1"
@@ -63,10 +63,10 @@ func beyondHistory(h kv.History) *httpError {
 	if t := h.FirstTime(); !t.IsZero() {
 		detail += ", and its timestamps to " + t.Add(time.Second).Format(time.RFC3339)
 	}
-	return &httpError{
-		err:    &errs.CompactedError{Compact: h.Compacted()},
-		detail: detail,
-		hint:   "choose a later moment; to bring back older keys from a backup, use pontoon undo",
+	return &errs.Error{
+		Err:    &errs.CompactedError{Compact: h.Compacted()},
+		Detail: detail,
+		Hint:   "choose a later moment; to bring back older keys from a backup, use pontoon undo",
 	}
 }
 
@@ -172,10 +172,10 @@ func contains(spans []kv.Span, key string) bool {
 // eraseHistory serves DELETE /v1/changes.
 func (c *Call) eraseHistory() error {
 	if !c.opt.isOn(optAll) {
-		return &httpError{
-			err:    errs.BadRequest,
-			detail: "refusing to erase the history: afterward, no earlier change can be undone without a backup",
-			hint:   "use all=true to erase it",
+		return &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "refusing to erase the history: afterward, no earlier change can be undone without a backup",
+			Hint:   "use all=true to erase it",
 		}
 	}
 	res, err := c.execute(kv.Command{Op: kv.OpEraseHistory})

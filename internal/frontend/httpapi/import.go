@@ -200,9 +200,9 @@ func (im *importer) onePiece() error {
 	limit := im.c.api.limits.MaxTxnBytes
 	body, err := im.c.readBody(nil, limit)
 	if errors.Is(err, errs.TooLarge) {
-		return &httpError{
-			err: err,
-			hint: "split the import into several requests; " +
+		return &errs.Error{
+			Err: err,
+			Hint: "split the import into several requests; " +
 				"without atomic=true and an Idempotency-Key, its length is not limited",
 		}
 	}
@@ -229,7 +229,7 @@ func (im *importer) proposePiece(body []byte) error {
 		}
 
 		if err := im.c.reserveBody(lineBytes); err != nil {
-			return &httpError{err: err, hint: "retry later, or split the import into several requests"}
+			return &errs.Error{Err: err, Hint: "retry later, or split the import into several requests"}
 		}
 		if im.c.opt.isOn(optAtomic) && !e.delete {
 			put[e.key] = im.line
@@ -317,7 +317,7 @@ func (im *importer) failed(err error) error {
 	if im.chunk.last > first {
 		what = "lines " + strconv.FormatInt(first, 10) + " to " + strconv.FormatInt(im.chunk.last, 10)
 	}
-	return im.stopped(first, &httpError{err: err, detail: what + ": " + err.Error()})
+	return im.stopped(first, &errs.Error{Err: err, Detail: what + ": " + err.Error()})
 }
 
 // bodyStopped returns the error for a body that ended early.
@@ -330,18 +330,20 @@ func (im *importer) bodyStopped(err error) error {
 // stopped returns the error if the lines before the given one were applied and that one was not.
 func (im *importer) stopped(line int64, err error) error {
 	problem := errs.Find(err)
-	failure := &httpError{err: err, line: int(line), applied: &im.done}
+	failure := &errs.Error{Err: err}
 	if im.tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
-		failure.hint = "restore the backup without its tokens, or on a member with more memory"
+		failure.Hint = "restore the backup without its tokens, or on a member with more memory"
 	} else if errors.Is(err, errs.Unprotected) {
-		failure.hint = problem.Hint
+		failure.Hint = problem.Hint
 	} else if im.restore {
-		failure.hint = restoreHint(&problem)
+		failure.Hint = restoreHint(&problem)
 	} else if !errors.Is(err, errs.Incomplete) {
-		failure.hint = "continue from " + lineText(line) + ": " + problem.Hint
+		failure.Hint = "continue from " + lineText(line) + ": " + problem.Hint
 	}
+
+	response := &httpError{err: failure, line: int(line), applied: &im.done}
 	if im.done.Put+im.done.Deleted > 0 && problem.Outcome != api.OutcomeUnknown {
-		failure.outcome = api.OutcomeApplied
+		response.outcome = api.OutcomeApplied
 	}
-	return failure
+	return response
 }

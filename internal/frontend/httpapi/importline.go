@@ -56,9 +56,9 @@ func (r *entryReader) next() (e importEntry, err error) {
 		r.json.reset(line, r.line)
 		switch {
 		case errors.Is(err, errLineTooLong):
-			return e, &httpError{
-				err: errs.TooLarge,
-				detail: lineText(r.line) + " exceeds the limit of " +
+			return e, &errs.Error{
+				Err: errs.TooLarge,
+				Detail: lineText(r.line) + " exceeds the limit of " +
 					strconv.Itoa(r.lines.limit) + " bytes",
 			}
 		case err != nil:
@@ -115,7 +115,7 @@ func (r *entryReader) broken(what string) error {
 	if r.restore {
 		err = errs.Incomplete
 	}
-	return &httpError{err: err, detail: what}
+	return &errs.Error{Err: err, Detail: what}
 }
 
 // importEntry is one line of an import: a put, a delete, a token, or the trailer of an export.

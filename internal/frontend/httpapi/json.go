@@ -376,7 +376,7 @@ func (r *jsonReader) bytes(asBase64 bool, limit int64, noun string, tooLong erro
 	}
 	if err == nil && int64(len(b)) > limit {
 		detail := fmt.Sprintf("%s: the %s has %d bytes; the limit is %d", r.place(), noun, len(b), limit)
-		return nil, &httpError{err: tooLong, detail: detail}
+		return nil, &errs.Error{Err: tooLong, Detail: detail}
 	}
 	return b, err
 }

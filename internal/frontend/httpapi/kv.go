@@ -56,7 +56,10 @@ func (c *Call) Lookup(key string, get Getter) (e kv.Entry, revision int64, err e
 		e, revision, err = c.lookupOnce(get)
 	}
 	if c.route.isClassic() && errors.Is(err, errs.KeyNotFound) {
-		err = &httpError{err: err, firstLine: "Failed to GET", hint: "the key does not exist; GET /v1/kv lists all keys"}
+		err = &httpError{
+			err:       &errs.Error{Err: err, Hint: "the key does not exist; GET /v1/kv lists all keys"},
+			firstLine: "Failed to GET",
+		}
 	}
 	return e, revision, err
 }
@@ -101,10 +104,10 @@ func (c *Call) checkRead() error {
 	case o.has(optHistory) && o.has(optIfNoneMatch):
 		return badRequest("header If-None-Match and query option history cannot be combined")
 	case o.has(optPreferWait) && !o.has(optIfNoneMatch):
-		return &httpError{
-			err:    errs.BadRequest,
-			detail: "header Prefer: wait= requires If-None-Match: it waits until the key no longer matches",
-			hint:   `send the ETag that you have, or If-None-Match: "0" to wait until the key exists`,
+		return &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "header Prefer: wait= requires If-None-Match: it waits until the key no longer matches",
+			Hint:   `send the ETag that you have, or If-None-Match: "0" to wait until the key exists`,
 		}
 	case o.has(optPreferWait) && o.has(optRevision):
 		return badRequest("header Prefer: wait= and query option revision cannot be combined: " +
@@ -256,14 +259,11 @@ func (c *Call) setIdempotencyHeaders(res *kv.Result) {
 func (c *Call) preconditionFailed(res *kv.Result) error {
 	mod := res.Entry.ModRevision
 	if mod == 0 {
-		return &httpError{err: errs.Precondition, detail: "the precondition does not hold: the key does not exist"}
+		return &errs.Error{Err: errs.Precondition, Detail: "the precondition does not hold: the key does not exist"}
 	}
 	setRevisions(c.w.Header(), mod, res.Revision)
-	return &httpError{
-		err:     errs.Precondition,
-		current: mod,
-		detail:  "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10),
-	}
+	detail := "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10)
+	return &httpError{err: &errs.Error{Err: errs.Precondition, Detail: detail}, current: mod}
 }
 
 // idempotencyKey returns the idempotency key of the request with a fingerprint, or nil without the header. The

@@ -21,10 +21,10 @@ import (
 func (c *Call) leaseID() (int64, error) {
 	id, ok := parseLeaseID(c.req.Target)
 	if !ok {
-		return 0, &httpError{
-			err:    errs.BadRequest,
-			detail: "invalid lease ID " + errs.Quote(c.req.Target),
-			hint:   "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases",
+		return 0, &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "invalid lease ID " + errs.Quote(c.req.Target),
+			Hint:   "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases",
 		}
 	}
 	return id, nil

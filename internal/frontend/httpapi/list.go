@@ -194,10 +194,10 @@ func (c *Call) deleteRange() error {
 	everything := c.opt.span == (kv.Span{})
 	switch {
 	case everything && !c.opt.isOn(optAll):
-		return &httpError{
-			err:    errs.BadRequest,
-			detail: "refusing to delete all keys: prefix, start or end is missing",
-			hint:   "set one of them, or use all=true to delete all keys",
+		return &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "refusing to delete all keys: prefix, start or end is missing",
+			Hint:   "set one of them, or use all=true to delete all keys",
 		}
 	case !everything && c.opt.isOn(optAll):
 		return badRequest("query option all cannot be combined with prefix, start or end")

@@ -27,10 +27,10 @@ func (c *Call) memberID() (uint64, error) {
 	}
 	id, ok := parseMemberID(c.req.Target)
 	if !ok {
-		return 0, &httpError{
-			err:    errs.BadRequest,
-			detail: "invalid member ID " + errs.Quote(c.req.Target),
-			hint:   "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs",
+		return 0, &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "invalid member ID " + errs.Quote(c.req.Target),
+			Hint:   "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs",
 		}
 	}
 	return id, nil
@@ -46,12 +46,12 @@ func (c *Call) classicMemberID() (uint64, error) {
 	if ok {
 		return id, nil
 	}
-	return 0, &httpError{
-		err:       errs.BadRequest,
-		firstLine: "Failed on " + c.r.Method,
-		detail:    "the path is not a member ID",
-		hint:      c.classicHint(key, "{id}"),
+	failure := &errs.Error{
+		Err:    errs.BadRequest,
+		Detail: "the path is not a member ID",
+		Hint:   c.classicHint(key, "{id}"),
 	}
+	return 0, &httpError{err: failure, firstLine: "Failed on " + c.r.Method}
 }
 
 // classicHint names the requests that are meant by one of raftexample's calls: one for a key, the other for a member.
@@ -84,7 +84,7 @@ func (c *Call) ParseNewMember() (api.MemberAdd, error) {
 	}
 	peerURL := string(bytes.TrimSpace(body)) // editors and echo append a line break
 	if err := frontend.CheckPeerURL(peerURL); err != nil {
-		return api.MemberAdd{}, &httpError{err: err, hint: c.classicHint(strconv.FormatUint(id, 10), "")}
+		return api.MemberAdd{}, &errs.Error{Err: err, Hint: c.classicHint(strconv.FormatUint(id, 10), "")}
 	}
 	return api.MemberAdd{ID: id, PeerURL: peerURL}, nil
 }
@@ -145,10 +145,10 @@ func (c *Call) checkNoKey(ctx context.Context) error {
 	case err != nil:
 		return &httpError{err: err, outcome: api.OutcomeNotApplied}
 	}
-	return &httpError{
-		err:    errs.AmbiguousPath,
-		hint:   c.classicHint(key, key),
-		detail: "there is a key with this name, but " + c.r.Method + " /" + key + " changes the members",
+	return &errs.Error{
+		Err:    errs.AmbiguousPath,
+		Hint:   c.classicHint(key, key),
+		Detail: "there is a key with this name, but " + c.r.Method + " /" + key + " changes the members",
 	}
 }
 
@@ -183,9 +183,9 @@ func (c *Call) addMember() error {
 		}
 		c.req.Target = strconv.FormatUint(added.ID, 10)
 		if !created {
-			return &httpError{
-				err:    errs.MemberExists,
-				detail: "member " + c.req.Target + " already exists at " + m.PeerURL + "; nothing was changed",
+			return &errs.Error{
+				Err:    errs.MemberExists,
+				Detail: "member " + c.req.Target + " already exists at " + m.PeerURL + "; nothing was changed",
 			}
 		}
 		return nil

@@ -523,10 +523,10 @@ func (c *Call) parsePreference(takes optionSet, item string) error {
 // missing key.
 func parseETags(header string, values []string, write bool) (kv.Precondition, error) {
 	bad := func(what string) (kv.Precondition, error) {
-		return kv.Precondition{}, &httpError{
-			err:    errs.BadRequest,
-			detail: "header " + header + ": " + what,
-			hint:   `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`,
+		return kv.Precondition{}, &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "header " + header + ": " + what,
+			Hint:   `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`,
 		}
 	}
 

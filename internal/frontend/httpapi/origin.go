@@ -21,7 +21,7 @@ func (c *Call) checkOrigin() error {
 		slices.ContainsFunc(c.api.backend.Members(), func(m api.Member) bool { return serves(m, origin[0]) })
 	if !fromMember {
 		if err := c.api.origins.Check(c.r); err != nil {
-			return &httpError{err: errs.CrossOrigin, detail: err.Error()}
+			return &errs.Error{Err: errs.CrossOrigin, Detail: err.Error()}
 		}
 		return nil
 	}

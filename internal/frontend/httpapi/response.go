@@ -61,9 +61,9 @@ func (c *Call) releaseResponse() {
 }
 
 func (c *Call) responseLimitError() error {
-	return &httpError{
-		err: errs.Overloaded,
-		detail: "responses on this member have reached the limit of " +
+	return &errs.Error{
+		Err: errs.Overloaded,
+		Detail: "responses on this member have reached the limit of " +
 			strconv.FormatInt(c.api.limits.Memory.Responses.Limit, 10) + " bytes",
 	}
 }

@@ -46,7 +46,7 @@ func VerifyBackup(backup io.Reader) (api.Trailer, error) {
 func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
 	r := newEntryReader(backup, storedLimits, true)
 	err = r.visitAll(visit)
-	if _, invalid := errors.AsType[*httpError](err); invalid {
+	if _, invalid := errors.AsType[*errs.Error](err); invalid {
 		return end, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
 	}
 	if err != nil {

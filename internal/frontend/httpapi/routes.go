@@ -216,7 +216,7 @@ func (c *Call) noSuchPath(path string) error {
 	if meant := c.api.suggestPath(path); meant != "" {
 		hint = "did you mean " + meant + "? Otherwise, " + hint
 	}
-	return &httpError{err: errs.PathNotFound, detail: "this name is reserved for the server", hint: hint}
+	return &errs.Error{Err: errs.PathNotFound, Detail: "this name is reserved for the server", Hint: hint}
 }
 
 // otherNames has names that other stores use for similar calls, with or without /v1.
@@ -257,15 +257,14 @@ func (a *httpAPI) suggestPath(path string) string {
 
 // badMethod returns the error that lists the methods for the path.
 func (c *Call) badMethod() error {
-	ref := &httpError{
-		err:    errs.MethodNotAllowed,
-		allow:  c.route.allow,
-		detail: c.route.path + " accepts " + c.route.allow + ", not " + errs.Quote(c.r.Method),
+	failure := &errs.Error{
+		Err:    errs.MethodNotAllowed,
+		Detail: c.route.path + " accepts " + c.route.allow + ", not " + errs.Quote(c.r.Method),
 	}
 	if c.r.Method == http.MethodPost && c.route.path == "/v1/kv/{key}" {
-		ref.hint = "write a key with PUT: curl -X PUT -d VALUE …"
+		failure.Hint = "write a key with PUT: curl -X PUT -d VALUE …"
 	}
-	return ref
+	return &httpError{err: failure, allow: c.route.allow}
 }
 
 // otherRoute stands for reserved names, unknown paths and invalid targets.
@@ -283,10 +282,10 @@ func kvPath(key string) string {
 func decodeKey(raw string) (string, error) {
 	key, err := url.PathUnescape(raw)
 	if err != nil {
-		return "", &httpError{
-			err:    errs.BadRequest,
-			detail: "the path is not valid percent-encoding: " + err.Error(),
-			hint:   "write a percent sign as %25",
+		return "", &errs.Error{
+			Err:    errs.BadRequest,
+			Detail: "the path is not valid percent-encoding: " + err.Error(),
+			Hint:   "write a percent sign as %25",
 		}
 	}
 	return key, nil
@@ -301,9 +300,9 @@ func (c *Call) key() (string, error) {
 	case key == "":
 		return "", errs.EmptyKey
 	case len(key) > c.api.limits.MaxKeyBytes:
-		return "", &httpError{
-			err: errs.KeyTooLong,
-			detail: "the key has " + strconv.Itoa(len(key)) +
+		return "", &errs.Error{
+			Err: errs.KeyTooLong,
+			Detail: "the key has " + strconv.Itoa(len(key)) +
 				" bytes; the limit is " + strconv.Itoa(c.api.limits.MaxKeyBytes),
 		}
 	}

@@ -186,27 +186,28 @@ func (u *undoCall) stopped(err error) error {
 	}
 
 	problem := errs.Find(err) // without the text of an internal error, which is only for the log
-	failure := &httpError{err: err}
+	failure := &errs.Error{Err: err}
 	switch {
 	case errors.Is(err, errChangedSincePlan):
 		problem.Detail = err.Error()
-		failure.err = errs.Precondition
-		failure.hint = "make a new plan; if clients keep changing these keys, stop them or select fewer keys"
+		failure.Err = errs.Precondition
+		failure.Hint = "make a new plan; if clients keep changing these keys, stop them or select fewer keys"
 	case applied == 0:
 		return err
 	default:
-		failure.hint = problem.Hint + "; then bring back the rest with a new plan"
+		failure.Hint = problem.Hint + "; then bring back the rest with a new plan"
 	}
 
-	failure.detail = problem.Detail + "; " + progress
-	if errs.Find(failure.err).Code == api.CodeInternal {
+	failure.Detail = problem.Detail + "; " + progress
+	if errs.Find(failure.Err).Code == api.CodeInternal {
 		u.c.api.log.Error("an undo stopped before it was complete", zap.Error(err))
 	}
+	response := &httpError{err: failure}
 	if applied > 0 {
-		failure.applied = &u.done
-		if errs.Find(failure.err).Outcome != api.OutcomeUnknown {
-			failure.outcome = api.OutcomeApplied
+		response.applied = &u.done
+		if errs.Find(failure.Err).Outcome != api.OutcomeUnknown {
+			response.outcome = api.OutcomeApplied
 		}
 	}
-	return failure
+	return response
 }

@@ -64,7 +64,7 @@ func (u *undoCall) view(state *kv.State, revision int64) (*kv.View, error) {
 	v, err := state.View(revision)
 	if errors.Is(err, kv.ErrCompacted) {
 		failure := beyondHistory(state.History())
-		failure.hint = "make a new plan" // only the base can be too old; other revisions have been checked
+		failure.Hint = "make a new plan" // only the base can be too old; other revisions have been checked
 		return nil, failure
 	}
 	if err != nil {
@@ -133,7 +133,7 @@ func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
 		return u.fromBackupAtRevision(h, change.First-1)
 	}
 	failure := beyondHistory(h)
-	failure.hint = fmt.Sprintf("the keys of this change are no longer known; to get missing keys from a backup, "+
+	failure.Hint = fmt.Sprintf("the keys of this change are no longer known; to get missing keys from a backup, "+
 		"select them by prefix: pontoon undo --prefix P --revision %d", max(change.First-1, 1))
 	return nil, failure
 }
@@ -253,11 +253,11 @@ func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api
 	b, err := u.findBackup(h, suitable, nil)
 	if errors.Is(err, errNoBackup) {
 		failure := beyondHistory(h)
-		failure.detail += "; " + err.Error()
+		failure.Detail += "; " + err.Error()
 		if len(u.Plan.Warnings) > 0 { // they name the skipped backups
-			failure.detail += ". " + strings.Join(u.Plan.Warnings, " ")
+			failure.Detail += ". " + strings.Join(u.Plan.Warnings, " ")
 		}
-		failure.hint = "choose a later moment (see pontoon history and pontoon backup list), ask another member, " +
+		failure.Hint = "choose a later moment (see pontoon history and pontoon backup list), ask another member, " +
 			"or use a backup from elsewhere: pontoon restore BACKUP --prefix P"
 		return nil, failure
 	}
@@ -273,8 +273,8 @@ func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api
 func (u *undoCall) useBackup(h kv.History, b api.Backup, lost api.Fallback) (undo.Source, error) {
 	if u.Overwrite || u.Delete {
 		failure := beyondHistory(h)
-		failure.detail += "; undo uses backups only to recreate missing keys"
-		failure.hint = "omit overwrite and delete, or use them with pontoon restore " + u.backupName(b) + " --prefix P"
+		failure.Detail += "; undo uses backups only to recreate missing keys"
+		failure.Hint = "omit overwrite and delete, or use them with pontoon restore " + u.backupName(b) + " --prefix P"
 		return nil, failure
 	}
 	lost.HistorySince = h.FirstTime()
@@ -352,8 +352,8 @@ func (u *undoCall) unreadableBackups(h kv.History, err error) error {
 		reason = err.Error()
 	}
 	failure := beyondHistory(h)
-	failure.detail += "; could not read the backups: " + reason
-	failure.hint = "retry, ask another member, or use a copy of a backup: pontoon restore BACKUP --prefix P"
+	failure.Detail += "; could not read the backups: " + reason
+	failure.Hint = "retry, ask another member, or use a copy of a backup: pontoon restore BACKUP --prefix P"
 	return failure
 }
 
@@ -368,8 +368,8 @@ func (u *undoCall) backupName(b api.Backup) string {
 func (u *undoCall) encryptedBackup(h kv.History, b api.Backup) error {
 	name := u.backupName(b)
 	failure := beyondHistory(h)
-	failure.detail += "; the backup of " + b.Time.Format(time.RFC3339) + " is encrypted, so this member cannot read it"
-	failure.hint = "use its private key, and select the same keys: pontoon restore " + name + " --identity FILE --prefix P"
+	failure.Detail += "; the backup of " + b.Time.Format(time.RFC3339) + " is encrypted, so this member cannot read it"
+	failure.Hint = "use its private key, and select the same keys: pontoon restore " + name + " --identity FILE --prefix P"
 	return failure
 }
 
@@ -388,7 +388,7 @@ func (u *undoCall) readBackup(b api.Backup) undo.Source {
 			stopped = u.visitIfSelected(&l, visit)
 			return stopped
 		})
-		if _, invalid := errors.AsType[*httpError](err); invalid && stopped == nil {
+		if _, invalid := errors.AsType[*errs.Error](err); invalid && stopped == nil {
 			// The text can quote keys that the client may not read. Without %w, it reaches only the log.
 			return fmt.Errorf("%w: %v", errDamagedBackup, err)
 		}
