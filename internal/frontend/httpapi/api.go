@@ -12,7 +12,7 @@
 //	cursor.go    the position in a list; importline.go: one line of an import; restore.go: imports of backups
 //	anonymous.go keeps imports from exposing keys that needed authentication
 //	options.go   query options and headers; mediatype.go: Accept
-//	body.go      request bodies; json.go: their parser
+//	body.go      request bodies
 //	stream.go    limits on HTTP/2 requests
 //	response.go  responses; error.go: errors; sse.go: streams of changes
 //	metrics.go   the metrics of requests

@@ -13,6 +13,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 )
 
 // This file reads request bodies, and limits their size and duration.
@@ -163,35 +164,35 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 		return body, nil
 	}
 
-	r := newJSONReader(body)
-	seen, err := r.object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
+	r := kvjson.NewReader(body)
+	seen, err := r.Object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
 		switch into := fields[name].(type) {
 		case *uint64:
-			*into, err = r.memberID()
+			*into, err = readMemberID(r)
 		case *bool:
-			*into, err = r.boolean()
+			*into, err = r.Bool()
 		case *string:
 			var text []byte
-			text, err = r.text()
+			text, err = r.Text()
 			*into = string(text)
 		case *time.Duration:
-			*into, err = r.ttl()
+			*into, err = r.TTL()
 		case *int64:
-			*into, err = r.integer(0, math.MaxInt64)
+			*into, err = r.Integer(0, math.MaxInt64)
 		case **int64: // stays nil if the field is missing
 			var n int64
-			n, err = r.integer(0, math.MaxInt64)
+			n, err = r.Integer(0, math.MaxInt64)
 			*into = &n
 		case *[]kv.Grant:
-			err = r.array(func(int) error { return r.grant(into) })
+			err = r.Array(func(int) error { return readGrant(r, into) })
 		}
 		return err
 	})
 	if err != nil {
 		return body, err
 	}
-	if required != "" && seen.count(required) == 0 {
-		return body, r.bad("missing field " + required)
+	if required != "" && seen.Count(required) == 0 {
+		return body, r.Invalid("missing field " + required)
 	}
 	return body, nil
 }
@@ -208,4 +209,18 @@ func (c *Call) drain() {
 		}
 	}
 	c.bodyPending = false
+}
+
+// readMemberID reads a positive number of up to 64 bits.
+func readMemberID(r *kvjson.Reader) (uint64, error) {
+	const want = "a member ID, which is a whole number from 1"
+	s, err := r.Number(want)
+	if err != nil {
+		return 0, err
+	}
+	id, err := strconv.ParseUint(s, 10, 64)
+	if err != nil || id == 0 {
+		return 0, r.Expected(want, s)
+	}
+	return id, nil
 }

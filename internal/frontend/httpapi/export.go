@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend"
 )
 
@@ -134,7 +135,7 @@ func exportEntries(v *kv.View, span kv.Span, keysOnly bool, end *api.Trailer, ad
 		} else if e.Expires == 0 { // the lease is from --initial-data, and its TTL has not started yet
 			e.Expires = time.Now().Add(l.TTL).UnixMilli()
 		}
-		shown = listEntry(&e, keysOnly)
+		shown = kvjson.ListEntry(&e, keysOnly)
 		shown.TTL = l.TTL
 		end.Items++
 		err = add(&shown)

@@ -13,6 +13,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 )
@@ -85,7 +86,7 @@ func (c *Call) importKeys() error {
 // readFrom sets the source of the lines.
 func (im *importer) readFrom(src io.Reader) {
 	c := im.c
-	limits := entryLimits{c.api.limits.MaxKeyBytes, c.api.limits.MaxValueBytes, minTTL, maxTTL}
+	limits := entryLimits{c.api.limits.MaxKeyBytes, c.api.limits.MaxValueBytes, kvjson.MinTTL, kvjson.MaxTTL}
 	if c.opt.isOn(optRestore) {
 		limits = storedLimits
 	}

@@ -17,6 +17,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -461,7 +462,7 @@ func TestImportLeaseInSecondChunk(t *testing.T) {
 func TestImportExpires(t *testing.T) {
 	for left, want := range map[time.Duration]time.Duration{
 		time.Hour: time.Hour, 1500 * time.Millisecond: 1500 * time.Millisecond, 10 * time.Millisecond: time.Second,
-		maxTTL + time.Hour: maxTTL,
+		kvjson.MaxTTL + time.Hour: kvjson.MaxTTL,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, b := newReferenceAPI(t, testLimits())

@@ -13,13 +13,16 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/strictjson"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 )
 
 // entryReader reads the entries of an import, one per line.
 type entryReader struct {
 	lines   lineReader
-	json    jsonReader // reused for each line
+	raw     []byte        // the last line
+	json    kvjson.Reader // reused for each line
 	limits  entryLimits
 	restore bool  // the lines are a backup
 	line    int64 // number of the last line that was read, starting at 1
@@ -53,7 +56,8 @@ func (r *entryReader) next() (e importEntry, err error) {
 			return e, err
 		}
 		r.line++
-		r.json.reset(line, r.line)
+		r.raw = line
+		r.json.Reset(line, r.line)
 		switch {
 		case errors.Is(err, errLineTooLong):
 			return e, &errs.Error{
@@ -66,14 +70,14 @@ func (r *entryReader) next() (e importEntry, err error) {
 		case blank(line):
 			continue
 		case r.ended:
-			return e, r.json.bad("unexpected line after the end of the export")
+			return e, r.json.Invalid("unexpected line after the end of the export")
 		}
 		e, err = parseImportLine(&r.json, &r.limits)
 		switch {
 		case err != nil && r.lines.unterminated && r.restore:
 			return e, r.broken(lineText(r.line) + " is truncated")
 		case err == nil && r.restore && e.revision > kv.MaxStoredRevision:
-			err = r.json.bad("revisions of a backup must not exceed " + strconv.Itoa(kv.MaxStoredRevision))
+			err = r.json.Invalid("revisions of a backup must not exceed " + strconv.Itoa(kv.MaxStoredRevision))
 		}
 		if err != nil {
 			return e, err
@@ -86,7 +90,7 @@ func (r *entryReader) next() (e importEntry, err error) {
 		case !e.end:
 			r.items++
 			if !e.timeToLive(r.restore) {
-				return e, r.json.bad("expires must be within " + maxTTL.String() + ", the maximum TTL of a lease")
+				return e, r.json.Invalid("expires must be within " + kvjson.MaxTTL.String() + ", the maximum TTL of a lease")
 			}
 			return e, nil
 		}
@@ -139,44 +143,44 @@ type importEntry struct {
 	items, tokens int64
 }
 
-var lineFields = jsonFields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
+var lineFields = strictjson.Fields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
 	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens", "protected", "replaces"}
 
 // parseImportLine parses the line in r. The value of the entry may be part of the line.
-func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
-	seen, err := r.object(lineFields, func(name string) (err error) {
+func parseImportLine(r *kvjson.Reader, l *entryLimits) (e importEntry, err error) {
+	seen, err := r.Object(lineFields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			e.key, err = r.key(name == "key_b64", l.key)
+			e.key, err = r.Key(name == "key_b64", l.key)
 		case "value", "value_b64":
-			e.value, err = r.value(name == "value_b64", l.value)
+			e.value, err = r.Value(name == "value_b64", l.value)
 		case "ttl":
-			e.ttl, err = r.duration(l.minTTL, l.maxTTL)
+			e.ttl, err = r.TTLBetween(l.minTTL, l.maxTTL)
 		case "lease":
-			e.lease, err = r.lease()
+			e.lease, err = r.Lease()
 		case "expires":
-			e.expires, err = r.time()
+			e.expires, err = r.Time()
 		case "delete":
 			e.delete = true
-			err = r.onlyTrue()
+			err = readTrue(r)
 		case "protected":
 			e.protected = true
-			err = r.onlyTrue()
+			err = readTrue(r)
 		case "end":
 			e.end = true
-			err = r.onlyTrue()
+			err = readTrue(r)
 		case "items":
-			e.items, err = r.integer(0, math.MaxInt64)
+			e.items, err = r.Integer(0, math.MaxInt64)
 		case "tokens":
-			e.tokens, err = r.integer(0, math.MaxInt64)
+			e.tokens, err = r.Integer(0, math.MaxInt64)
 		case "replaces":
-			e.replaces, err = r.integer(0, math.MaxInt64)
+			e.replaces, err = r.Integer(0, math.MaxInt64)
 		case "token":
-			e.token, err = r.key(false, kv.MaxSavedName)
+			e.token, err = r.Key(false, kv.MaxSavedName)
 		case "mod_revision", "revision":
-			e.revision, err = r.integer(0, math.MaxInt64)
+			e.revision, err = r.Integer(0, math.MaxInt64)
 		default: // revisions from the export are ignored, because a put creates its own
-			_, err = r.integer(0, math.MaxInt64)
+			_, err = r.Integer(0, math.MaxInt64)
 		}
 		return err
 	})
@@ -187,35 +191,35 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 }
 
 // check rejects fields that cannot be combined.
-func (e *importEntry) check(r *jsonReader, seen jsonSeen) error {
-	if trailerFields := seen.count("end", "items", "revision", "tokens"); trailerFields > 0 {
-		complete := seen.count("end", "items", "revision") == 3
-		hasOthers := seen.count(lineFields...) > trailerFields
+func (e *importEntry) check(r *kvjson.Reader, seen strictjson.Seen) error {
+	if trailerFields := seen.Count("end", "items", "revision", "tokens"); trailerFields > 0 {
+		complete := seen.Count("end", "items", "revision") == 3
+		hasOthers := seen.Count(lineFields...) > trailerFields
 		if !complete || hasOthers {
-			return r.bad("the last line of an export has exactly the fields end, items and revision, " +
+			return r.Invalid("the last line of an export has exactly the fields end, items and revision, " +
 				"and optionally tokens; other lines have none of them")
 		}
 		return nil
 	}
 	if e.token != "" {
-		if seen.count("value_b64") == 0 || seen.count(lineFields...) != 2 {
-			return r.bad("a token has exactly the fields token and value_b64")
+		if seen.Count("value_b64") == 0 || seen.Count(lineFields...) != 2 {
+			return r.Invalid("a token has exactly the fields token and value_b64")
 		}
 		return nil
 	}
-	if err := r.oneOf(seen, "key", "key_b64"); err != nil {
+	if err := r.OneOf(seen, "key", "key_b64"); err != nil {
 		return err
 	}
 	if e.delete {
-		if seen.count("value", "value_b64", "ttl", "lease", "expires") > 0 {
-			return r.bad("a delete cannot have a value, ttl, lease or expires")
+		if seen.Count("value", "value_b64", "ttl", "lease", "expires") > 0 {
+			return r.Invalid("a delete cannot have a value, ttl, lease or expires")
 		}
 		return nil
 	}
-	if seen.count("ttl") > 0 && seen.count("lease", "expires") == 1 { // an export has all three
-		return r.bad("ttl cannot be combined with lease or expires")
+	if seen.Count("ttl") > 0 && seen.Count("lease", "expires") == 1 { // an export has all three
+		return r.Invalid("ttl cannot be combined with lease or expires")
 	}
-	return r.oneOf(seen, "value", "value_b64")
+	return r.OneOf(seen, "value", "value_b64")
 }
 
 // clockSkew is the maximum difference between the clocks of two clusters.
@@ -231,14 +235,14 @@ func (e *importEntry) timeToLive(restore bool) bool {
 		return true
 	}
 	left := time.Until(e.expires)
-	longest := maxTTL
+	longest := kvjson.MaxTTL
 	if restore { // the clock of the old cluster may have been ahead
 		longest = cmp.Or(e.ttl, kv.MaxTTL)
 	}
 	e.expired = left <= 0
-	e.ttl = min(max(left.Truncate(time.Millisecond), minTTL), longest)
+	e.ttl = min(max(left.Truncate(time.Millisecond), kvjson.MinTTL), longest)
 	e.lease = 0
-	return restore || left <= maxTTL+clockSkew
+	return restore || left <= kvjson.MaxTTL+clockSkew
 }
 
 func (e *importEntry) size() int { return len(e.key) + len(e.value) }
@@ -258,23 +262,10 @@ func (e *importEntry) op(create bool) kv.TxnOp {
 	}
 }
 
-// time reads a time in the format of RFC 3339.
-func (r *jsonReader) time() (time.Time, error) {
-	s, err := r.text()
-	if err != nil {
-		return time.Time{}, err
-	}
-	t, err := time.Parse(time.RFC3339Nano, string(s))
-	if err != nil || t.IsZero() {
-		return time.Time{}, r.wrong(`an RFC 3339 time such as "2030-01-02T15:04:05Z"`, string(s))
-	}
-	return t, nil
-}
-
-// onlyTrue reads a field that is either true or omitted.
-func (r *jsonReader) onlyTrue() error {
-	if on, err := r.boolean(); err != nil || !on {
-		return r.bad("must be true; otherwise, omit the field")
+// readTrue reads a field that is either true or omitted.
+func readTrue(r *kvjson.Reader) error {
+	if on, err := r.Bool(); err != nil || !on {
+		return r.Invalid("must be true; otherwise, omit the field")
 	}
 	return nil
 }

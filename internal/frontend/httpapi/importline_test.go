@@ -20,6 +20,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -92,10 +93,10 @@ func FuzzImportLine(f *testing.F) {
 	} {
 		f.Add([]byte(s))
 	}
-	l := entryLimits{30, 60, minTTL, maxTTL}
+	l := entryLimits{30, 60, kvjson.MinTTL, kvjson.MaxTTL}
 	f.Fuzz(func(t *testing.T, line []byte) {
-		var r jsonReader
-		r.reset(line, 1)
+		var r kvjson.Reader
+		r.Reset(line, 1)
 		e, err := parseImportLine(&r, &l)
 		if err != nil {
 			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) ||

@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"time"
 
-	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend"
 )
 
@@ -297,35 +297,10 @@ func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	return id
 }
 
-// apiEntry converts an entry with its value, which is not copied.
-func apiEntry(e *kv.Entry) api.Entry {
-	a := api.Entry{
-		Key:            e.Key,
-		Value:          e.Value,
-		CreateRevision: e.CreateRevision,
-		ModRevision:    e.ModRevision,
-		Version:        e.Version,
-		Lease:          e.Lease,
-		Expires:        unixMilli(e.Expires),
-	}
-	if a.Value == nil {
-		a.Value = []byte{} // nil would be omitted
-	}
-	return a
-}
-
-// unixMilli converts a time of the state; 0 becomes the zero time.
-func unixMilli(ms int64) time.Time {
-	if ms == 0 {
-		return time.Time{}
-	}
-	return time.UnixMilli(ms).UTC()
-}
-
 // setExpires sets Kv-Expires, in the same format as `expires` in JSON.
 func setExpires(h http.Header, ms int64) {
 	if ms != 0 {
-		h["Kv-Expires"] = []string{unixMilli(ms).Format(time.RFC3339Nano)}
+		h["Kv-Expires"] = []string{time.UnixMilli(ms).UTC().Format(time.RFC3339Nano)}
 	}
 }
 
@@ -333,7 +308,7 @@ func setExpires(h http.Header, ms int64) {
 func (c *Call) writeJSONEntry(status int, e *kv.Entry) {
 	p := c.startPieces(headerJSON)
 	p.status = status
-	p.entry(new(apiEntry(e)))
+	p.entry(new(kvjson.Entry(e)))
 	p.buf = append(p.buf, '\n')
 	p.done()
 }

@@ -13,13 +13,14 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 )
 
 // leaseID returns the ID in the path.
 func (c *Call) leaseID() (int64, error) {
-	id, ok := parseLeaseID(c.req.Target)
+	id, ok := kvjson.ParseLeaseID(c.req.Target)
 	if !ok {
 		return 0, &errs.Error{
 			Err:    errs.BadRequest,
@@ -28,12 +29,6 @@ func (c *Call) leaseID() (int64, error) {
 		}
 	}
 	return id, nil
-}
-
-// parseLeaseID parses a decimal number that kv.IsLeaseID accepts.
-func parseLeaseID(s string) (int64, bool) {
-	id, ok := parseNumber(s, kv.MinLeaseID, math.MaxInt64)
-	return id, ok && kv.IsLeaseID(id)
 }
 
 func (c *Call) grantLease() error {
@@ -93,7 +88,7 @@ func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (rep
 func (c *Call) listLeases() error {
 	from := kv.MinLeaseID
 	if c.opt.has(optAfter) {
-		after, ok := parseLeaseID(c.opt.after)
+		after, ok := kvjson.ParseLeaseID(c.opt.after)
 		if !ok || after == math.MaxInt64 { // no page follows the highest ID
 			return badRequest("query option after: invalid cursor " + errs.Quote(c.opt.after) +
 				"; pass `next` from the previous response unchanged")

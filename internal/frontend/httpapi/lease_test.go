@@ -11,6 +11,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -30,15 +31,15 @@ func TestInvalidLeaseIDs(t *testing.T) {
 
 // The maximum TTL in the error and in the API contract is accepted, and a longer one is not.
 func TestLongestTTL(t *testing.T) {
-	for _, text := range []string{wantTTL, string(api.OpenAPI)} {
+	for _, text := range []string{kvjson.WantTTL, string(api.OpenAPI)} {
 		named := regexp.MustCompile(`milliseconds between 1s and (\w+) `).FindStringSubmatch(text)
 		if named == nil {
 			t.Fatalf("no maximum TTL in %.100q", text)
 		}
-		if _, err := newJSONReader([]byte(`"` + named[1] + `"`)).ttl(); err != nil {
+		if _, err := kvjson.NewReader([]byte(`"` + named[1] + `"`)).TTL(); err != nil {
 			t.Error(err)
 		}
-		if _, err := newJSONReader([]byte(`"` + named[1] + `1ms"`)).ttl(); err == nil {
+		if _, err := kvjson.NewReader([]byte(`"` + named[1] + `1ms"`)).TTL(); err == nil {
 			t.Errorf("a TTL above %s was accepted", named[1])
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
@@ -95,7 +96,7 @@ func requestLimits() []limitRow {
 		},
 		{"actions returned by `/v1/changes`", countText(maxHistory), "400"},
 		{"keys, prefixes and patterns for `/v1/changes` or `/v1/undo`", countText(maxTerms), "400"},
-		{"TTL", fmt.Sprintf("`%v` to `%vh` (%v days)", minTTL, maxTTL.Hours(), maxTTL.Hours()/24), "400"},
+		{"TTL", fmt.Sprintf("`%v` to `%vh` (%v days)", kvjson.MinTTL, kvjson.MaxTTL.Hours(), kvjson.MaxTTL.Hours()/24), "400"},
 		{"keys listed in a lease", countText(replica.MaxLeaseKeys) + "; `key_count` counts all", "the list is truncated"},
 		{"`Idempotency-Key`", countText(kv.MaxIdempotencyKey) + " characters", "400"},
 		{

@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend"
 )
 
@@ -160,7 +161,7 @@ func (c *Call) writePage(page *kv.Page, next string) {
 	defer p.done()
 
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"count":%d,"items":[`, page.Revision, page.Count)
-	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.isOn(optKeys)) })
+	p.entries(len(page.Items), func(i int) api.Entry { return kvjson.ListEntry(&page.Items[i], c.opt.isOn(optKeys)) })
 
 	p.buf = append(p.buf, `],"prefixes":[`...)
 	text := slices.DeleteFunc(slices.Clone(page.Prefixes), func(s string) bool { return !utf8.ValidString(s) })
@@ -178,14 +179,6 @@ func (c *Call) writePage(page *kv.Page, next string) {
 		p.buf = append(p.buf, ']')
 	}
 	p.buf = append(p.buf, '}', '\n')
-}
-
-func listEntry(e *kv.Entry, keysOnly bool) api.Entry {
-	shown := apiEntry(e)
-	if keysOnly {
-		shown.Value = nil
-	}
-	return shown
 }
 
 // deleteRange deletes the keys of a span at one revision. Deleting all keys requires all=true, because a script with an
@@ -275,7 +268,7 @@ func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error)
 	more := true
 	if oldest.ModRevision == 0 {
 		h.KeyEvents(key, func(e kv.Event) bool {
-			shown := apiEntry(&e.Entry)
+			shown := kvjson.Entry(&e.Entry)
 			if e.Deleted {
 				shown = api.Entry{Key: key, ModRevision: e.Revision, Deleted: true}
 			}
@@ -285,7 +278,7 @@ func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error)
 		})
 	}
 	if more && oldest.ModRevision != 0 {
-		add(apiEntry(&oldest), len(oldest.Value))
+		add(kvjson.Entry(&oldest), len(oldest.Value))
 	}
 	return err
 }

@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/undo"
 )
 
@@ -81,7 +82,7 @@ type callOptions struct {
 
 	member    uint64
 	history   int           // number of versions, newest first
-	ttl       time.Duration // between minTTL and maxTTL
+	ttl       time.Duration // between kvjson.MinTTL and kvjson.MaxTTL
 	lease     int64
 	span      kv.Span // from prefix=, or from start= and end=; all keys if none is given
 	prefix    string
@@ -113,8 +114,6 @@ func (o *callOptions) isOn(flag optionSet) bool { return o.has(flag &^ o.off) }
 
 // Limits of options.
 const (
-	minTTL         = time.Second
-	maxTTL         = 365 * 24 * time.Hour
 	maxListLimit   = 10_000
 	defaultLimit   = 1_000
 	maxHistory     = 1_000
@@ -272,11 +271,7 @@ type queryOption struct {
 
 const wantKey = "at most KEY bytes"
 
-var (
-	wantTTL = fmt.Sprintf("a duration in whole milliseconds between %v and %dh (%d days), such as 30s or 1m30s",
-		minTTL, maxTTL/time.Hour, maxTTL/(24*time.Hour))
-	wantProgress = fmt.Sprintf("a duration between %v and %v, such as 15s", minProgress, maxProgress)
-)
+var wantProgress = fmt.Sprintf("a duration between %v and %v, such as 15s", minProgress, maxProgress)
 
 var queryOptions = map[string]queryOption{
 	"timeout": {optTimeout, "a duration such as 5s, above 0 and at most TIMEOUT", func(c *Call, v string) bool {
@@ -302,11 +297,11 @@ var queryOptions = map[string]queryOption{
 		c.opt.member, ok = parseMemberID(v)
 		return ok
 	}},
-	"ttl": {optTTL, wantTTL, func(c *Call, v string) bool {
-		return readDuration(&c.opt.ttl, v, minTTL, maxTTL) && c.opt.ttl%time.Millisecond == 0
+	"ttl": {optTTL, kvjson.WantTTL, func(c *Call, v string) bool {
+		return readDuration(&c.opt.ttl, v, kvjson.MinTTL, kvjson.MaxTTL) && c.opt.ttl%time.Millisecond == 0
 	}},
 	"lease": {optLease, "a lease ID, such as 7", func(c *Call, v string) (ok bool) {
-		c.opt.lease, ok = parseLeaseID(v)
+		c.opt.lease, ok = kvjson.ParseLeaseID(v)
 		return ok
 	}},
 

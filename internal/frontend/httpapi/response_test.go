@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 )
 
 // hookedWriter calls write before each write, and abort when a handler sets a deadline.
@@ -130,5 +132,63 @@ func TestExportGivesWayToWrites(t *testing.T) {
 			r.Header.Set("Accept", "application/x-ndjson")
 			h.ServeHTTP(w, r)
 		})
+	}
+}
+
+// pieceWriter receives a response and records its largest write.
+type pieceWriter struct {
+	h       http.Header
+	largest int
+	body    bytes.Buffer
+	cancel  func() // ends a watch when the response is complete; nil for other calls
+}
+
+func (w *pieceWriter) Header() http.Header { return w.h }
+func (w *pieceWriter) WriteHeader(int)     {}
+func (w *pieceWriter) Write(p []byte) (int, error) {
+	w.largest = max(w.largest, len(p))
+	return w.body.Write(p)
+}
+func (w *pieceWriter) FlushError() error {
+	if w.cancel != nil && w.body.Len() > 0 {
+		w.cancel()
+	}
+	return nil
+}
+
+// While a slow client reads a large value, only one piece of its text is in memory. Together, the pieces are the same
+// text as if it had been encoded at once.
+func TestLargeResponsesAreWrittenInParts(t *testing.T) {
+	for _, unit := range []string{"\x00", "x", "\xff", "\"", "ü", "日本", "a\nb"} {
+		h, b := newReferenceAPI(t, testLimits())
+		e := kv.Entry{Key: "k", Value: []byte(strings.Repeat(unit, (1<<18)/len(unit))), CreateRevision: 1, ModRevision: 1, Version: 1}
+		b.do(put("k", string(e.Value)))
+		entry := kvjson.Entry(&e)
+		for _, row := range []struct{ method, target, accept, body string }{
+			{"GET", "/v1/kv/k", "application/json", ""},
+			{"GET", "/v1/kv", "", ""},
+			{"GET", "/v1/kv", "application/x-ndjson", ""},
+			{"GET", "/v1/kv/k?history=1", "", ""},
+			{"POST", "/v1/txn", "", `{"then":[{"get":{"key":"k"}}]}`},
+			{"GET", "/v1/watch?initial=true", "", ""},
+			{"GET", "/v1/watch?from=1", "", ""},
+		} {
+			ctx, cancel := context.WithCancel(t.Context())
+			r := httptest.NewRequestWithContext(ctx, row.method, row.target, strings.NewReader(row.body))
+			r.Header.Set("Accept", row.accept)
+			w := &pieceWriter{h: http.Header{}}
+			if strings.Contains(row.target, "watch") {
+				w.cancel = cancel
+			}
+			h.ServeHTTP(w, r)
+			cancel()
+			if text := entry.AppendJSON(nil); !bytes.Contains(w.body.Bytes(), text) {
+				t.Errorf("%s of %q has %d bytes, which do not encode the entry: %.60q",
+					row.target, unit, w.body.Len(), w.body.Bytes())
+			}
+			if w.largest > maxPooledBuffer {
+				t.Errorf("%s of %q: a piece of %d bytes", row.target, unit, w.largest)
+			}
+		}
 	}
 }

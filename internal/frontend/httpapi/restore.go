@@ -78,7 +78,7 @@ func (r *entryReader) visitNext(visit func(BackupLine) error) error {
 		}
 	}
 	return visit(BackupLine{
-		Raw:         r.json.data,
+		Raw:         r.raw,
 		Value:       e.value,
 		Key:         e.key,
 		Token:       e.token,
@@ -121,7 +121,7 @@ func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 	e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli()
 	reservedName := t.Name == secret.TokenName && !t.User
 	if err != nil || t.Name != e.token || reservedName {
-		return t, r.json.bad("the token is damaged")
+		return t, r.json.Invalid("the token is damaged")
 	}
 	return t, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 )
 
 // Changes are sent as events of an event stream (SSE, HTML standard, section 9.2) or as lines (NDJSON). Each has one
@@ -76,11 +77,11 @@ func (s *changeStream) event(e *kv.Event) {
 		shown.Type = api.EventDelete
 		shown.Entry = api.Entry{Key: e.Entry.Key, ModRevision: e.Revision}
 	} else {
-		shown.Entry = apiEntry(&e.Entry)
+		shown.Entry = kvjson.Entry(&e.Entry)
 	}
 	var prev api.Entry
 	if s.prev && e.Prev.ModRevision != 0 {
-		prev = apiEntry(&e.Prev)
+		prev = kvjson.Entry(&e.Prev)
 		shown.Prev = &prev
 	}
 

@@ -8,7 +8,9 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/base/strictjson"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend/access"
 )
 
@@ -68,11 +70,12 @@ func (c *Call) readToken() (*kv.Token, error) {
 	return t, nil
 }
 
-func (r *jsonReader) grant(all *[]kv.Grant) error {
+// readGrant reads a grant and appends it to all.
+func readGrant(r *kvjson.Reader, all *[]kv.Grant) error {
 	var g kv.Grant
 	var access string
-	seen, err := r.object(jsonFields{"prefix", "access"}, func(field string) error {
-		text, err := r.text()
+	seen, err := r.Object(strictjson.Fields{"prefix", "access"}, func(field string) error {
+		text, err := r.Text()
 		if field == "prefix" {
 			g.Prefix = string(text)
 		} else {
@@ -85,8 +88,8 @@ func (r *jsonReader) grant(all *[]kv.Grant) error {
 	}
 
 	knownAccess := access == api.AccessRead || access == api.AccessWrite
-	if seen.count("prefix", "access") != 2 || !knownAccess {
-		return r.bad(`expected {"prefix":"app/","access":"read"}, or "write"; the prefix "" selects all keys`)
+	if seen.Count("prefix", "access") != 2 || !knownAccess {
+		return r.Invalid(`expected {"prefix":"app/","access":"read"}, or "write"; the prefix "" selects all keys`)
 	}
 	g.Write = access == api.AccessWrite
 	*all = append(*all, g)

@@ -8,7 +8,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/strictjson"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend"
 )
 
@@ -84,23 +86,23 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 
 // txnReader parses a transaction. The values are parts of the body, and become invalid with its buffer.
 type txnReader struct {
-	*jsonReader
+	*kvjson.Reader
 	limits *frontend.Limits
 	ops    int // in both branches
 }
 
 // decodeTxn parses the body of a transaction.
 func decodeTxn(body []byte, limits *frontend.Limits) (*kv.Txn, error) {
-	r := txnReader{jsonReader: newJSONReader(body), limits: limits}
+	r := txnReader{Reader: kvjson.NewReader(body), limits: limits}
 	txn := &kv.Txn{}
-	_, err := r.object(txnFields, func(name string) (err error) {
+	_, err := r.Object(txnFields, func(name string) (err error) {
 		switch name {
 		case "if":
 			txn.If, err = r.compares()
 		case "then":
-			txn.Then, err = r.branch()
+			txn.Then, err = r.branch(name)
 		case "else":
-			txn.Else, err = r.branch()
+			txn.Else, err = r.branch(name)
 		}
 		return err
 	})
@@ -108,25 +110,25 @@ func decodeTxn(body []byte, limits *frontend.Limits) (*kv.Txn, error) {
 }
 
 var (
-	txnFields     = jsonFields{"if", "then", "else"}
-	compareFields = jsonFields{
+	txnFields     = strictjson.Fields{"if", "then", "else"}
+	compareFields = strictjson.Fields{
 		"key", "key_b64", "prefix", "prefix_b64",
 		"op", "mod_revision", "create_revision", "version", "value", "value_b64", "exists",
 	}
-	opFields  = jsonFields{"put", "delete", "get"}
-	putFields = jsonFields{
+	opFields  = strictjson.Fields{"put", "delete", "get"}
+	putFields = strictjson.Fields{
 		"key", "key_b64", "value", "value_b64", "ttl", "lease", "expires", "create_revision", "mod_revision", "version",
 	}
-	deleteFields = jsonFields{"key", "key_b64", "prefix", "prefix_b64", "start", "start_b64", "end", "end_b64", "all"}
-	getFields    = slices.Concat(deleteFields, jsonFields{"limit", "keys"})
+	deleteFields = strictjson.Fields{"key", "key_b64", "prefix", "prefix_b64", "start", "start_b64", "end", "end_b64", "all"}
+	getFields    = slices.Concat(deleteFields, strictjson.Fields{"limit", "keys"})
 )
 
 var operators = map[string]kv.CompareOp{"=": kv.Equal, "!=": kv.NotEqual, "<": kv.Less, ">": kv.Greater}
 
 func (r *txnReader) compares() (all []kv.Compare, err error) {
-	err = r.array(func(i int) error {
+	err = r.Array(func(i int) error {
 		if i == maxTxnCompares {
-			return r.bad("more than " + strconv.Itoa(maxTxnCompares) + " comparisons")
+			return r.Invalid("more than " + strconv.Itoa(maxTxnCompares) + " comparisons")
 		}
 		c, err := r.compare()
 		all = append(all, c)
@@ -139,16 +141,16 @@ func (r *txnReader) compare() (kv.Compare, error) {
 	c := kv.Compare{Op: kv.Equal}
 	number := func(target kv.Target) (err error) {
 		c.Target = target
-		c.Number, err = r.integer(0, math.MaxInt64)
+		c.Number, err = r.Integer(0, math.MaxInt64)
 		return err
 	}
-	seen, err := r.object(compareFields, func(name string) (err error) {
+	seen, err := r.Object(compareFields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			c.Key, err = r.key(name == "key_b64", r.limits.MaxKeyBytes)
+			c.Key, err = r.Key(name == "key_b64", r.limits.MaxKeyBytes)
 		case "prefix", "prefix_b64":
 			var prefix string
-			prefix, err = r.bound(name == "prefix_b64")
+			prefix, err = r.Bound(name == "prefix_b64", r.limits.MaxKeyBytes)
 			c.Span = kv.Prefix(prefix)
 		case "op":
 			c.Op, err = r.operator()
@@ -160,11 +162,11 @@ func (r *txnReader) compare() (kv.Compare, error) {
 			err = number(kv.TargetVersion)
 		case "value", "value_b64":
 			c.Target = kv.TargetValue
-			c.Value, err = r.value(name == "value_b64", r.limits.MaxValueBytes)
+			c.Value, err = r.Value(name == "value_b64", r.limits.MaxValueBytes)
 		case "exists":
 			c.Target = kv.TargetExists
 			var exists bool
-			exists, err = r.boolean()
+			exists, err = r.Bool()
 			if exists {
 				c.Number = 1
 			}
@@ -175,36 +177,37 @@ func (r *txnReader) compare() (kv.Compare, error) {
 		return c, err
 	}
 
-	if err := r.oneOf(seen, "key", "key_b64", "prefix", "prefix_b64"); err != nil {
+	if err := r.OneOf(seen, "key", "key_b64", "prefix", "prefix_b64"); err != nil {
 		return c, err
 	}
-	if err := r.oneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists"); err != nil {
+	if err := r.OneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists"); err != nil {
 		return c, err
 	}
 	if c.Target == kv.TargetExists && c.Op != kv.Equal && c.Op != kv.NotEqual {
-		return c, r.bad(`exists supports only "=" and "!="`)
+		return c, r.Invalid(`exists supports only "=" and "!="`)
 	}
 	return c, nil
 }
 
 func (r *txnReader) operator() (kv.CompareOp, error) {
-	s, err := r.text()
+	s, err := r.Text()
 	if err != nil {
 		return 0, err
 	}
 	if op, ok := operators[string(s)]; ok {
 		return op, nil
 	}
-	return 0, r.wrong(`"=", "!=", "<" or ">"`, string(s))
+	return 0, r.Expected(`"=", "!=", "<" or ">"`, string(s))
 }
 
 // branch parses the operations in `then` or `else`. It rejects an operation that would undo an earlier one, because a
 // revision has at most one change per key.
-func (r *txnReader) branch() (ops []kv.TxnOp, err error) {
-	err = r.array(func(int) error {
+func (r *txnReader) branch(name string) (ops []kv.TxnOp, err error) {
+	place := func(i int) string { return fmt.Sprintf("%s[%d]", name, i) }
+	err = r.Array(func(int) error {
 		r.ops++
 		if r.ops > maxTxnOps {
-			return r.bad("more than " + strconv.Itoa(maxTxnOps) + " operations in then and else together")
+			return r.Invalid("more than " + strconv.Itoa(maxTxnOps) + " operations in then and else together")
 		}
 		op, err := r.op()
 		if err != nil {
@@ -215,9 +218,9 @@ func (r *txnReader) branch() (ops []kv.TxnOp, err error) {
 			switch earlier := &ops[j]; {
 			case earlier.Op != kv.OpPut:
 			case op.Op == kv.OpPut && op.Key == earlier.Key:
-				return r.bad("duplicate put of key " + errs.Quote(op.Key) + ", already in " + r.sibling(j))
+				return r.Invalid("duplicate put of key " + errs.Quote(op.Key) + ", already in " + place(j))
 			case op.Op == kv.OpDeleteRange && op.Span.Contains(earlier.Key):
-				return r.bad("delete of key " + errs.Quote(earlier.Key) + " after its put in " + r.sibling(j) +
+				return r.Invalid("delete of key " + errs.Quote(earlier.Key) + " after its put in " + place(j) +
 					"; to replace a key, delete it first")
 			}
 		}
@@ -227,11 +230,8 @@ func (r *txnReader) branch() (ops []kv.TxnOp, err error) {
 	return ops, err
 }
 
-// sibling returns the place of another operation in the current branch.
-func (r *txnReader) sibling(i int) string { return fmt.Sprintf("%s[%d]", r.path[0].name, i) }
-
 func (r *txnReader) op() (op kv.TxnOp, err error) {
-	seen, err := r.object(opFields, func(name string) (err error) {
+	seen, err := r.Object(opFields, func(name string) (err error) {
 		switch name {
 		case "put":
 			op, err = r.put()
@@ -245,25 +245,25 @@ func (r *txnReader) op() (op kv.TxnOp, err error) {
 	if err != nil {
 		return op, err
 	}
-	return op, r.oneOf(seen, opFields...)
+	return op, r.OneOf(seen, opFields...)
 }
 
 func (r *txnReader) put() (kv.TxnOp, error) {
 	op := kv.TxnOp{Op: kv.OpPut}
-	seen, err := r.object(putFields, func(name string) (err error) {
+	seen, err := r.Object(putFields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			op.Key, err = r.key(name == "key_b64", r.limits.MaxKeyBytes)
+			op.Key, err = r.Key(name == "key_b64", r.limits.MaxKeyBytes)
 		case "value", "value_b64":
-			op.Value, err = r.value(name == "value_b64", r.limits.MaxValueBytes)
+			op.Value, err = r.Value(name == "value_b64", r.limits.MaxValueBytes)
 		case "ttl":
-			op.TTL, err = r.ttl()
+			op.TTL, err = r.TTL()
 		case "lease":
-			op.Lease, err = r.lease()
+			op.Lease, err = r.Lease()
 		case "expires":
-			_, err = r.time()
+			_, err = r.Time()
 		default: // revisions from a read are ignored, because a put creates its own
-			_, err = r.integer(0, math.MaxInt64)
+			_, err = r.Integer(0, math.MaxInt64)
 		}
 		return err
 	})
@@ -271,23 +271,23 @@ func (r *txnReader) put() (kv.TxnOp, error) {
 		return op, err
 	}
 
-	if err := r.oneOf(seen, "key", "key_b64"); err != nil {
+	if err := r.OneOf(seen, "key", "key_b64"); err != nil {
 		return op, err
 	}
-	if err := r.oneOf(seen, "value", "value_b64"); err != nil {
+	if err := r.OneOf(seen, "value", "value_b64"); err != nil {
 		return op, err
 	}
-	if seen.count("ttl", "lease") == 2 {
-		return op, r.bad("ttl and lease cannot be combined")
+	if seen.Count("ttl", "lease") == 2 {
+		return op, r.Invalid("ttl and lease cannot be combined")
 	}
-	if seen.count("expires") == 1 && seen.count("lease") == 0 {
-		return op, r.bad("expires requires a lease; use ttl")
+	if seen.Count("expires") == 1 && seen.Count("lease") == 0 {
+		return op, r.Invalid("expires requires a lease; use ttl")
 	}
 	return op, nil
 }
 
 // spanOp parses a delete or a get.
-func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
+func (r *txnReader) spanOp(kind kv.Op, fields strictjson.Fields) (kv.TxnOp, error) {
 	op := kv.TxnOp{Op: kind}
 	if kind == kv.OpGet {
 		op.Limit = kv.AllTxnItems
@@ -295,24 +295,24 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 
 	var start, end, prefix, key string
 	var all bool
-	seen, err := r.object(fields, func(name string) (err error) {
+	seen, err := r.Object(fields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			key, err = r.key(name == "key_b64", r.limits.MaxKeyBytes)
+			key, err = r.Key(name == "key_b64", r.limits.MaxKeyBytes)
 		case "prefix", "prefix_b64":
-			prefix, err = r.bound(name == "prefix_b64")
+			prefix, err = r.Bound(name == "prefix_b64", r.limits.MaxKeyBytes)
 		case "start", "start_b64":
-			start, err = r.bound(name == "start_b64")
+			start, err = r.Bound(name == "start_b64", r.limits.MaxKeyBytes)
 		case "end", "end_b64":
-			end, err = r.key(name == "end_b64", r.limits.MaxKeyBytes)
+			end, err = r.Key(name == "end_b64", r.limits.MaxKeyBytes)
 		case "all":
-			all, err = r.boolean()
+			all, err = r.Bool()
 		case "limit":
 			var n int64
-			n, err = r.integer(1, kv.MaxTxnItems)
+			n, err = r.Integer(1, kv.MaxTxnItems)
 			op.Limit = int(n)
 		case "keys":
-			op.KeysOnly, err = r.boolean()
+			op.KeysOnly, err = r.Bool()
 		}
 		return err
 	})
@@ -321,9 +321,9 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 	}
 
 	switch {
-	case seen.count("key", "key_b64") > 0:
+	case seen.Count("key", "key_b64") > 0:
 		op.Span = kv.SingleKey(key)
-	case seen.count("prefix", "prefix_b64") > 0:
+	case seen.Count("prefix", "prefix_b64") > 0:
 		op.Span = kv.Prefix(prefix)
 	default:
 		op.Span = kv.Span{Start: start, End: end}
@@ -331,17 +331,11 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 	return op, r.checkSpan(seen, op.Span, all)
 }
 
-// bound parses a prefix or the start of a range, which may be empty.
-func (r *txnReader) bound(asBase64 bool) (string, error) {
-	b, err := r.bytes(asBase64, int64(r.limits.MaxKeyBytes), "key", errs.KeyTooLong)
-	return string(b), err
-}
-
 // checkSpan checks that the keys are specified in exactly one way, and that all keys are selected only with "all":true.
-func (r *txnReader) checkSpan(seen jsonSeen, span kv.Span, all bool) error {
-	forms := seen.count("key", "key_b64") + seen.count("prefix", "prefix_b64")
-	starts := seen.count("start", "start_b64")
-	ends := seen.count("end", "end_b64")
+func (r *txnReader) checkSpan(seen strictjson.Seen, span kv.Span, all bool) error {
+	forms := seen.Count("key", "key_b64") + seen.Count("prefix", "prefix_b64")
+	starts := seen.Count("start", "start_b64")
+	ends := seen.Count("end", "end_b64")
 	if starts+ends > 0 {
 		forms++
 	}
@@ -349,13 +343,13 @@ func (r *txnReader) checkSpan(seen jsonSeen, span kv.Span, all bool) error {
 	everything := span == kv.Span{}
 	switch {
 	case forms > 1 || starts > 1 || ends > 1:
-		return r.bad("expected exactly one of key, prefix, or start and end")
+		return r.Invalid("expected exactly one of key, prefix, or start and end")
 	case span.Empty():
-		return r.bad("no key can lie between start and end")
+		return r.Invalid("no key can lie between start and end")
 	case everything && !all:
-		return r.bad(`no keys selected; set key, prefix, or start and end, or "all":true for all keys`)
+		return r.Invalid(`no keys selected; set key, prefix, or start and end, or "all":true for all keys`)
 	case all && !everything:
-		return r.bad("all cannot be combined with key, prefix, start or end")
+		return r.Invalid("all cannot be combined with key, prefix, start or end")
 	}
 	return nil
 }
@@ -375,13 +369,13 @@ func (p *pieces) txnResult(txn *kv.Txn, res *kv.Result) {
 func (p *pieces) opResult(op *kv.TxnOp, res *kv.OpResult) {
 	switch op.Op {
 	case kv.OpPut:
-		e := listEntry(&res.Entry, true) // the client has the value
+		e := kvjson.ListEntry(&res.Entry, true) // the client has the value
 		p.buf = e.AppendJSON(append(p.buf, `{"put":`...))
 	case kv.OpDeleteRange:
 		p.buf = fmt.Appendf(p.buf, `{"delete":{"deleted":%d}`, res.Deleted)
 	case kv.OpGet:
 		p.buf = fmt.Appendf(p.buf, `{"get":{"count":%d,"items":[`, res.Count)
-		p.entries(len(res.Items), func(i int) api.Entry { return listEntry(&res.Items[i], op.KeysOnly) })
+		p.entries(len(res.Items), func(i int) api.Entry { return kvjson.ListEntry(&res.Items[i], op.KeysOnly) })
 		p.buf = append(p.buf, `]}`...)
 	}
 	p.buf = append(p.buf, '}')

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -390,5 +391,39 @@ func TestTxnReadsOneRevision(t *testing.T) {
 	a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"get":{"key":"a"}},{"get":{"key":"b"}}]}`)
 	if a.Status != 200 || strings.Count(a.Body, `"value":"1"`) != 2 {
 		t.Errorf("%d %s", a.Status, a.Body)
+	}
+}
+
+func jsonText(v any) string {
+	b, _ := json.Marshal(v)
+	return string(b)
+}
+
+// Only the body counts toward the memory limit, so rejecting it must not take much more memory.
+func TestHostileJSONNeedsLittleMemory(t *testing.T) {
+	const size = 1 << 20
+	limits := testLimits()
+	limits.MaxValueBytes = 100
+	long := strings.Repeat("7", size)
+	for name, body := range map[string]string{
+		"nested arrays":       `{"then":` + strings.Repeat("[", size),
+		"nested objects":      `{"then":[{"put":{"value":` + strings.Repeat(`{"a":`, size/5),
+		"duplicate fields":    `{` + strings.Repeat(`"then":[],`, size/10),
+		"a long name":         `{"` + long + `":1}`,
+		"a long value":        `{"then":[{"put":{"value":"` + long + `"}}]}`,
+		"a long number":       `{"if":[{"version":` + long + `}]}`,
+		"a misplaced string":  `{"then":"` + long + `"}`,
+		"an unclosed string":  `{"then":[{"put":{"value":"` + long,
+		"white space":         `{"then"` + strings.Repeat(" ", size),
+		"data after the text": `{}"` + long + `"`,
+	} {
+		data := []byte(body)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := decodeTxn(data, &limits)
+		runtime.ReadMemStats(&after)
+		if allocated := after.TotalAlloc - before.TotalAlloc; err == nil || allocated > size/4 {
+			t.Errorf("%s: %d bytes allocated for a body of %d; error %v", name, allocated, len(data), err)
+		}
 	}
 }
