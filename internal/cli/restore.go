@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -156,7 +155,7 @@ func (s *selectedLines) open() io.ReadCloser {
 func (s *selectedLines) write(w io.Writer) error {
 	out := bufio.NewWriter(w)
 	end := api.Trailer{End: true, Revision: s.source.End.Revision}
-	err := readBackup(s.source, func(l httpapi.BackupLine) error {
+	err := readBackup(s.source, func(l httpapi.Line) error {
 		if l.Key == "" || !s.keys.Has(l.Key) {
 			return nil
 		}
@@ -167,18 +166,18 @@ func (s *selectedLines) write(w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if err := json.NewEncoder(out).Encode(end); err != nil {
+	if _, err := out.Write(httpapi.AppendTrailer(nil, end)); err != nil {
 		return err
 	}
 	return out.Flush()
 }
 
-func readBackup(s *backup.Source, visit func(httpapi.BackupLine) error) error {
+func readBackup(s *backup.Source, visit func(httpapi.Line) error) error {
 	in, err := s.Reader()
 	if err != nil {
 		return err
 	}
-	_, err = httpapi.ReadBackup(in, visit)
+	_, err = httpapi.Read(in, visit)
 	return err
 }
 
@@ -241,7 +240,7 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 
 	var tokens []string
 	writes = map[string]int64{}
-	err = readBackup(r.source, func(l httpapi.BackupLine) error {
+	err = readBackup(r.source, func(l httpapi.Line) error {
 		if l.Token != "" {
 			tokens = append(tokens, l.Token)
 			return nil
@@ -250,7 +249,7 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 			return nil
 		}
 
-		old := undo.Version{Key: l.Key, Value: digest(l.Value), Exists: true, Leased: l.Leased}
+		old := undo.Version{Key: l.Key, Value: digest(l.Value), Exists: true, Leased: l.Leased()}
 		now := current[l.Key]
 		if p.Add(&old, &now) {
 			writes[l.Key] = now.ModRevision

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -117,10 +116,10 @@ func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Importe
 	b := planBatch{request: u}
 	var err error
 	if p.Delete.Count > 0 { // first, because the other keys may need the space
-		err = b.sendAll(lines, func(l httpapi.BackupLine) bool { return l.Delete })
+		err = b.sendAll(lines, func(l httpapi.Line) bool { return l.Delete })
 	}
 	if err == nil {
-		err = b.sendAll(lines, func(l httpapi.BackupLine) bool { return !l.Delete })
+		err = b.sendAll(lines, func(l httpapi.Line) bool { return !l.Delete })
 	}
 
 	changed := int(b.done.Put + b.done.Deleted)
@@ -146,8 +145,8 @@ type planBatch struct {
 }
 
 // sendAll applies the selected lines for which wanted returns true.
-func (b *planBatch) sendAll(lines *selectedLines, wanted func(httpapi.BackupLine) bool) error {
-	err := readBackup(lines.source, func(l httpapi.BackupLine) error {
+func (b *planBatch) sendAll(lines *selectedLines, wanted func(httpapi.Line) bool) error {
+	err := readBackup(lines.source, func(l httpapi.Line) error {
 		if l.Key == "" || !lines.keys.Has(l.Key) || !wanted(l) {
 			return nil
 		}
@@ -167,11 +166,7 @@ func (b *planBatch) sendAll(lines *selectedLines, wanted func(httpapi.BackupLine
 
 // send applies the collected lines, and starts the next batch.
 func (b *planBatch) send() error {
-	end, err := json.Marshal(api.Trailer{End: true, Items: b.items})
-	if err != nil {
-		return err
-	}
-	body := bytes.NewReader(append(b.body, end...))
+	body := bytes.NewReader(httpapi.AppendTrailer(b.body, api.Trailer{End: true, Items: b.items}))
 	b.body = nil
 	b.items = 0
 
@@ -179,7 +174,7 @@ func (b *planBatch) send() error {
 	ctx, cancel := context.WithTimeout(u.Context(), planBatchTimeout)
 	defer cancel()
 	var done api.Imported
-	err = u.Do(ctx, http.MethodPost, fmt.Sprint("/v1/undo?restore=true&match=*&overwrite=", u.flags.overwrite), body, &done)
+	err := u.Do(ctx, http.MethodPost, fmt.Sprint("/v1/undo?restore=true&match=*&overwrite=", u.flags.overwrite), body, &done)
 	if e, is := errors.AsType[*client.Error](err); is && e.Applied != nil {
 		done = *e.Applied
 	}

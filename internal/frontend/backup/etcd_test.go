@@ -59,8 +59,8 @@ func TestEtcdSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		var lines []string
-		_, err = httpapi.ReadBackup(in, func(l httpapi.BackupLine) error {
-			lines = append(lines, fmt.Sprint(l.Key, l.Token, " ", l.Leased && !l.Expired))
+		_, err = httpapi.Read(in, func(l httpapi.Line) error {
+			lines = append(lines, fmt.Sprint(l.Key, l.Token, " ", l.Leased() && !l.Expired))
 			return nil
 		})
 		if err := errors.Join(err, s.Close()); err != nil || !slices.Equal(lines, []string{"alice false", "a false", "b true"}) {

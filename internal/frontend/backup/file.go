@@ -48,7 +48,7 @@ func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err 
 	verified := make(chan error)
 	go func() {
 		var err error
-		end, err = httpapi.VerifyBackup(r)
+		end, err = httpapi.Verify(r)
 		r.CloseWithError(err)
 		verified <- err
 	}()
@@ -291,7 +291,7 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	s := &Source{Name: name, file: f, identities: o.Identities}
 	in, err := s.Reader()
 	if err == nil {
-		s.End, err = httpapi.ReadBackup(reader{ctx, in}, func(l httpapi.BackupLine) error {
+		s.End, err = httpapi.Read(reader{ctx, in}, func(l httpapi.Line) error {
 			if l.Key != "" && !l.Expired {
 				s.live = true
 			}

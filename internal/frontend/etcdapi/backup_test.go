@@ -192,7 +192,7 @@ func TestRestoreAnything(t *testing.T) {
 				old.write()
 			}
 
-			end, err := httpapi.VerifyBackup(strings.NewReader(backup))
+			end, err := httpapi.Verify(strings.NewReader(backup))
 			if err != nil || end.Items != int64(len(entries)) {
 				t.Fatalf("verified %d of %d entries: %v", end.Items, len(entries), err)
 			}

@@ -132,7 +132,7 @@ func export(t *testing.T, s *kv.State) []byte {
 func throughBackup(t *testing.T, s *kv.State) *kv.State {
 	t.Helper()
 	backup := export(t, s)
-	if _, err := httpapi.VerifyBackup(bytes.NewReader(backup)); err != nil {
+	if _, err := httpapi.Verify(bytes.NewReader(backup)); err != nil {
 		t.Fatal(err)
 	}
 

@@ -8,10 +8,7 @@ import (
 	"pontoon/internal/frontend"
 )
 
-// If a cluster requires authentication, each entry of its exports is marked as protected. The mark is on the entries,
-// not in the trailer, because an import writes keys long before it reads the trailer, and because a part of an export
-// must keep the mark. Tokens cannot replace the mark: a cluster with a secret may have none, and an export may omit
-// them.
+// This file keeps an import from exposing entries that are marked as protected (see package backupfile).
 
 // checkProtection returns errs.Unprotected if this cluster would serve protected keys to clients without credentials,
 // unless the request allows that. restoreTokens is the command that the request will execute after the keys, or nil.
@@ -28,18 +25,12 @@ func (c *Call) checkProtection(restoreTokens *kv.Command) error {
 		return c.api.backend.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 			state := v.State()
 			enablesAuth := restoreTokens != nil && state.RestoreEnablesAuth(restoreTokens)
-			if !protectsKeys(state, who.AlwaysAuthenticates() || enablesAuth) {
+			if !ProtectsKeys(state, who.AlwaysAuthenticates() || enablesAuth) {
 				return errs.Unprotected
 			}
 			return nil
 		})
 	})
-}
-
-// protectsKeys reports whether clients need credentials to read at least some keys. authRequired is set if the cluster
-// requires authentication even though its state does not.
-func protectsKeys(s *kv.State, authRequired bool) bool {
-	return (authRequired || s.NeedsToken()) && !s.IsPublic()
 }
 
 // acceptProtected calls checkProtection for the first protected entry of an import. A backup's tokens precede that

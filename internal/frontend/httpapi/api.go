@@ -9,7 +9,7 @@
 //	             the calls
 //	history.go   times, and the list of changes; undosource.go: where an undo finds the old keys
 //	backups.go   the list of scheduled backups
-//	cursor.go    the position in a list; importline.go: one line of an import; restore.go: imports of backups
+//	cursor.go    the position in a list; restore.go: imports of backups
 //	anonymous.go keeps imports from exposing keys that needed authentication
 //	options.go   query options and headers; mediatype.go: Accept
 //	body.go      request bodies

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"math"
@@ -223,4 +224,61 @@ func readMemberID(r *kvjson.Reader) (uint64, error) {
 		return 0, r.Expected(want, s)
 	}
 	return id, nil
+}
+
+// bodyReader reads a body of any length. The body may take long, but it must keep arriving: the read deadline moves
+// with it.
+//
+// The client must also send at a minimum rate, not counting the time that raft takes. Otherwise a client that sends a
+// byte now and then could occupy one of the few slots for imports forever. An explicit timeout= also ends the body.
+type bodyReader struct {
+	c        *Call
+	waited   time.Duration // time spent waiting for the client
+	received int           // bytes that arrived in this time
+}
+
+const (
+	importProgress = 30 * time.Second // in this much waiting time, at least importPiece bytes must arrive
+	importPiece    = 64 << 10
+)
+
+// errBodyStopped is wrapped by all errors of bodyReader.
+var errBodyStopped = errors.New("the body ended early")
+
+func (b *bodyReader) Read(p []byte) (int, error) {
+	c := b.c
+	if !c.bodyPending {
+		return 0, io.EOF
+	}
+	start := time.Now()
+	until := start.Add(min(bodyIdleTimeout, importProgress-b.waited))
+	if c.opt.has(optTimeout) && c.req.Deadline.Before(until) {
+		until = c.req.Deadline
+	}
+	c.setReadDeadline(until)
+	n, err := c.r.Body.Read(p)
+	b.waited += time.Since(start)
+	b.received += n
+	if b.received >= importPiece {
+		b.waited = 0
+		b.received = 0
+	}
+	late := errors.Is(err, os.ErrDeadlineExceeded)
+	switch {
+	case err == io.EOF:
+		c.bodyPending = false
+		return n, io.EOF
+	case late && until.Equal(c.req.Deadline):
+		err = errors.New("the timeout has expired")
+	case b.waited >= importProgress:
+		err = fmt.Errorf("received only %d bytes in %v; the minimum is %d", b.received, importProgress, importPiece)
+	case late:
+		err = fmt.Errorf("received nothing for %v", bodyIdleTimeout)
+	case err == nil:
+		return n, nil
+	}
+	if late {
+		c.bodyPending = false // the rest of the body is not needed, so keep the deadline
+	}
+	return n, fmt.Errorf("%w: %v", errBodyStopped, err)
 }

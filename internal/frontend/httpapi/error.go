@@ -94,8 +94,7 @@ func (c *Call) writeProblem(p *api.Error, failure *httpError) {
 	body := []byte(plainProblem(p, failure.firstLine))
 	if c.acceptsJSON() {
 		h.Set("Content-Type", api.ProblemType)
-		body, _ = json.Marshal(p) // cannot fail, because it contains only strings and numbers
-		body = append(body, '\n')
+		body = jsonProblem(p)
 	}
 	h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	c.WriteHeader(p.Status)
@@ -109,4 +108,10 @@ func plainProblem(p *api.Error, firstLine string) string {
 		text += "compact_revision: " + strconv.FormatInt(p.CompactRevision, 10) + "\n"
 	}
 	return text
+}
+
+// jsonProblem returns the error as one line of JSON.
+func jsonProblem(p *api.Error) []byte {
+	line, _ := json.Marshal(p) // cannot fail, because it contains only strings and numbers
+	return append(line, '\n')
 }

@@ -279,7 +279,9 @@ func TestWriteExport(t *testing.T) {
 		kv.Command{Op: kv.OpPut, Key: "long\xff", Value: make([]byte, 100)})
 	want := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON).Body
 	var w backupWriter
-	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(t.Context(), &w, v, false) })
+	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error {
+		return WriteExport(t.Context(), &w, v, false)
+	})
 	if err != nil || w.String() != want || len(want) < 1_200_000 {
 		t.Errorf("%d bytes, %v; want the %d of an export", w.Len(), err, len(want))
 	}
@@ -289,7 +291,9 @@ func TestWriteExport(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	w.Reset()
-	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v, false) })
+	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error {
+		return WriteExport(ctx, &w, v, false)
+	})
 	if !errors.Is(err, context.Canceled) || strings.Contains(w.String(), `"end":true`) {
 		t.Errorf("a canceled backup wrote %d bytes: %v", w.Len(), err)
 	}
@@ -329,25 +333,5 @@ func BenchmarkExport(b *testing.B) {
 		w := &countingWriter{nullWriter: nullWriter{h: http.Header{}}}
 		h.ServeHTTP(w, r)
 		b.SetBytes(int64(w.bytes))
-	}
-}
-
-// A lease from --initial-data has no expiry time until the lease clock advances. It can still be backed up.
-func TestExportBeforeFirstTick(t *testing.T) {
-	l := kv.NewLoader(0)
-	e := kv.Event{Revision: 2, Entry: kv.Entry{Key: "k", CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}}
-	if err := errors.Join(l.AddLease(7, time.Hour), l.Add(&e)); err != nil {
-		t.Fatal(err)
-	}
-	var b strings.Builder
-	v, err := l.State(2).View(2)
-	if err == nil {
-		err = WriteExport(t.Context(), &b, v, false)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	if end, err := VerifyBackup(strings.NewReader(b.String())); err != nil || end.Items != 1 {
-		t.Errorf("%v: %s", err, &b)
 	}
 }

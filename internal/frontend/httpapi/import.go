@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -18,7 +19,7 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// An import is NDJSON with one entry or delete per line (see importline.go). There are two kinds:
+// An import is NDJSON with one entry or delete per line (see package backupfile). There are two kinds:
 //
 //	streamed   The lines are grouped into chunks, and each chunk is one command. The length is unlimited. An error
 //	           names the first line that was not applied, or may not have been.
@@ -31,8 +32,9 @@ import (
 // command has its own deadline, because the default timeout applies to each wait for raft; otherwise no import could
 // take long. An explicit timeout= applies to the whole import.
 type importer struct {
-	entryReader
 	c         *Call
+	lines     *Reader
+	restore   bool // the lines are a backup
 	streaming bool // false for an import in one piece
 	timeout   time.Duration
 	chunk     importChunk
@@ -70,6 +72,7 @@ func (c *Call) importKeys() error {
 	im := importer{
 		c:         c,
 		timeout:   c.req.Deadline.Sub(c.start),
+		restore:   c.opt.isOn(optRestore),
 		streaming: !c.opt.isOn(optAtomic | optIdempotency),
 	}
 	run := im.onePiece
@@ -86,12 +89,16 @@ func (c *Call) importKeys() error {
 // readFrom sets the source of the lines.
 func (im *importer) readFrom(src io.Reader) {
 	c := im.c
-	limits := entryLimits{c.api.limits.MaxKeyBytes, c.api.limits.MaxValueBytes, kvjson.MinTTL, kvjson.MaxTTL}
-	if c.opt.isOn(optRestore) {
-		limits = storedLimits
+	limits := Limits{
+		KeyBytes:   c.api.limits.MaxKeyBytes,
+		ValueBytes: c.api.limits.MaxValueBytes,
+		MinTTL:     kvjson.MinTTL,
+		MaxTTL:     kvjson.MaxTTL,
 	}
-	im.entryReader = newEntryReader(src, limits, c.opt.isOn(optRestore))
-	im.lines.reserve = c.resizeBody
+	if im.restore {
+		limits = StoredLimits
+	}
+	im.lines = NewReader(src, Options{Limits: limits, Backup: im.restore, Reserve: c.resizeBody})
 }
 
 // inSlot holds a slot during the whole import, so that a busy member rejects it before it starts, and not in the
@@ -109,13 +116,13 @@ func (im *importer) inSlot(run func() error) error {
 }
 
 // next returns the next entry or delete. A restore collects the tokens before it; other imports ignore them.
-func (im *importer) next() (e importEntry, err error) {
+func (im *importer) next() (e Line, err error) {
 	for {
-		e, err = im.entryReader.next()
-		if err == nil && e.protected && !im.protected {
+		e, err = im.lines.Next()
+		if err == nil && e.Protected && !im.protected {
 			err = im.acceptProtected()
 		}
-		if err != nil || e.token == "" {
+		if err != nil || e.Token == "" {
 			return e, err
 		}
 		declined := im.c.opt.has(optTokens) && !im.c.opt.isOn(optTokens) // tokens=false
@@ -182,11 +189,11 @@ func (im *importer) stream() error {
 			if err := im.flush(nil); err != nil {
 				return err
 			}
-			return im.stopped(im.line, err)
+			return im.stopped(im.lines.LineNumber(), err)
 		}
 
 		lines := len(im.chunk.ops)
-		tooLarge := lines > 0 && im.chunk.bytes+e.size() > maxChunkBytes
+		tooLarge := lines > 0 && im.chunk.bytes+entrySize(&e) > maxChunkBytes
 		if lines >= maxChunkLines || tooLarge {
 			if err := im.flush(nil); err != nil {
 				return err
@@ -221,52 +228,52 @@ func (im *importer) proposePiece(body []byte) error {
 		if err == io.EOF {
 			return im.flush(im.c.idempotencyKey(body))
 		}
-		if before := put[e.key]; err == nil && before != 0 {
-			err = badRequest(lineText(im.line) + ": the key is already in line " + strconv.FormatInt(before, 10) +
-				"; an atomic import can change a key only once")
+		if before := put[e.Key]; err == nil && before != 0 {
+			err = badRequest(fmt.Sprintf("line %d: the key is already in line %d; "+
+				"an atomic import can change a key only once", im.lines.LineNumber(), before))
 		}
 		if err != nil {
-			return &httpError{err: err, line: int(im.line)}
+			return &httpError{err: err, line: int(im.lines.LineNumber())}
 		}
 
 		if err := im.c.reserveBody(lineBytes); err != nil {
 			return &errs.Error{Err: err, Hint: "retry later, or split the import into several requests"}
 		}
-		if im.c.opt.isOn(optAtomic) && !e.delete {
-			put[e.key] = im.line
+		if im.c.opt.isOn(optAtomic) && !e.Delete {
+			put[e.Key] = im.lines.LineNumber()
 		}
 		im.add(&e)
 	}
 }
 
 // add adds an entry to the chunk. The caller has checked the chunk's size.
-func (im *importer) add(e *importEntry) {
+func (im *importer) add(e *Line) {
 	chunk := &im.chunk
 	if chunk.first == 0 {
-		chunk.first = im.line
+		chunk.first = im.lines.LineNumber()
 	}
-	chunk.last = im.line
+	chunk.last = im.lines.LineNumber()
 
-	if !e.delete {
+	if !e.Delete {
 		chunk.puts++
-		if e.expired {
+		if e.Expired {
 			return
 		}
 
 		// The value may be part of the line, whose memory is reused for the next one.
 		start := len(chunk.values)
-		chunk.values = append(chunk.values, e.value...)
-		e.value = slices.Clip(chunk.values[start:])
+		chunk.values = append(chunk.values, e.Value...)
+		e.Value = slices.Clip(chunk.values[start:])
 	}
 
-	chunk.bytes += e.size()
-	chunk.ops = append(chunk.ops, e.op(im.c.opt.create))
+	chunk.bytes += entrySize(e)
+	chunk.ops = append(chunk.ops, importOp(e, im.c.opt.create))
 }
 
 // flush proposes the chunk and starts the next one.
 func (im *importer) flush(id *kv.IdempotencyKey) error {
 	chunk := &im.chunk
-	looksLikeBackup := len(chunk.ops) > 0 || im.ended
+	looksLikeBackup := len(chunk.ops) > 0 || im.lines.Totals().End
 	if im.restore && looksLikeBackup {
 		if err := im.bumpFloor(); err != nil {
 			return im.failed(err)
@@ -313,7 +320,7 @@ func (im *importer) failed(err error) error {
 	if !im.streaming {
 		return err
 	}
-	first := cmp.Or(im.chunk.first, im.line) // no chunk has the trailer
+	first := cmp.Or(im.chunk.first, im.lines.LineNumber()) // no chunk has the trailer
 	what := lineText(first)
 	if im.chunk.last > first {
 		what = "lines " + strconv.FormatInt(first, 10) + " to " + strconv.FormatInt(im.chunk.last, 10)
@@ -323,16 +330,17 @@ func (im *importer) failed(err error) error {
 
 // bodyStopped returns the error for a body that ended early.
 func (im *importer) bodyStopped(err error) error {
-	first := cmp.Or(im.chunk.first, im.line)
-	return im.stopped(first, im.broken(lineText(im.line)+": "+err.Error()+"; nothing was applied from "+
-		lineText(first)+" on"))
+	last := im.lines.LineNumber()
+	first := cmp.Or(im.chunk.first, last)
+	detail := fmt.Sprintf("line %d: %v; nothing was applied from line %d on", last, err, first)
+	return im.stopped(first, im.lines.Incomplete(detail))
 }
 
 // stopped returns the error if the lines before the given one were applied and that one was not.
 func (im *importer) stopped(line int64, err error) error {
 	problem := errs.Find(err)
 	failure := &errs.Error{Err: err}
-	if im.tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
+	if im.lines.Totals().Tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
 		failure.Hint = "restore the backup without its tokens, or on a member with more memory"
 	} else if errors.Is(err, errs.Unprotected) {
 		failure.Hint = problem.Hint
@@ -348,3 +356,23 @@ func (im *importer) stopped(line int64, err error) error {
 	}
 	return response
 }
+
+func entrySize(e *Line) int { return len(e.Key) + len(e.Value) }
+
+// importOp returns the operation that applies an entry or a delete.
+func importOp(e *Line, create bool) kv.TxnOp {
+	if e.Delete {
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(e.Key)}
+	}
+	return kv.TxnOp{
+		Op:         kv.OpPut,
+		Key:        e.Key,
+		Value:      e.Value,
+		TTL:        e.TTL,
+		Lease:      e.Lease,
+		KeepLease:  !e.Expires.IsZero(), // the export may be from this cluster, where the lease is still in use
+		CreateOnly: create,
+	}
+}
+
+func lineText(line int64) string { return "line " + strconv.FormatInt(line, 10) }

@@ -161,7 +161,7 @@ func memberLimits() []limitRow {
 		},
 		{
 			fmt.Sprintf("memory for request bodies, except the first %s of each; "+
-				"for imports in chunks, only lines above %s count", sizeText(minBodyBuffer), sizeText(lineBuffer)),
+				"for imports in chunks, only lines above %s count", sizeText(minBodyBuffer), sizeText(BufferSize)),
 			memory,
 			"429; 413 if one request alone exceeds the limit",
 		},

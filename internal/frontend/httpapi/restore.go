@@ -2,99 +2,27 @@ package httpapi
 
 import (
 	"errors"
-	"fmt"
-	"io"
 	"time"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
 )
 
 // A restore is an import that reads a backup. It differs from other imports in three ways:
 //
 //   - It accepts every entry that a store can contain, whichever API created it and whatever the limits of the members
-//     were. VerifyBackup uses the same code, so a verified backup can be restored.
+//     were. Verify uses the same code, so a verified backup can be restored.
 //   - It never reuses a revision or a lease ID, although clients continued to write after the backup (see kv.SkipTo).
 //   - It creates the backup's tokens, with one command, after the trailer has been verified and all keys have been
 //     written. So a restore that fails leaves no tokens behind, and does not lock out the client that must repeat it.
 //
 // A restore that failed can be repeated from the start. It writes the same entries again.
 
-// storedLimits include every entry that a store can contain.
-var storedLimits = entryLimits{kv.MaxKeySize, kv.MaxValueSize, time.Millisecond, kv.MaxTTL}
-
-// BackupLine is a line of a backup, other than the trailer. Raw and Value are valid only until the next line is read.
-type BackupLine struct {
-	Raw, Value      []byte // Raw has no line break
-	Key, Token      string // one of them is empty; Token is a name
-	ModRevision     int64
-	Replaces        int64 // in a saved plan, the key's revision at the base; zero if it was missing
-	Leased, Expired bool
-	Delete          bool // the line deletes the key; an export has no such lines
-	Protected       bool // the cluster required authentication
-}
-
-// VerifyBackup reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and
-// tokens, and the highest revision.
-func VerifyBackup(backup io.Reader) (api.Trailer, error) {
-	return ReadBackup(backup, func(BackupLine) error { return nil })
-}
-
-// ReadBackup is like VerifyBackup, and calls visit for each line. If visit fails, it stops and returns that error.
-func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
-	r := newEntryReader(backup, storedLimits, true)
-	err = r.visitAll(visit)
-	if _, invalid := errors.AsType[*errs.Error](err); invalid {
-		return end, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
-	}
-	if err != nil {
-		return end, err
-	}
-	return api.Trailer{End: true, Items: r.items, Revision: r.highest, Tokens: r.tokens}, nil
-}
-
-// visitAll calls visit for each line of a backup, until a line is invalid or visit fails.
-func (r *entryReader) visitAll(visit func(BackupLine) error) (err error) {
-	for err == nil {
-		err = r.visitNext(visit)
-	}
-	if err == io.EOF && r.ended {
-		return nil
-	}
-	return err
-}
-
-// visitNext reads the next line of a backup, and calls visit if it is valid.
-func (r *entryReader) visitNext(visit func(BackupLine) error) error {
-	e, err := r.next()
-	if err != nil {
-		return err
-	}
-	if e.token != "" {
-		if _, err := r.decodeToken(&e); err != nil {
-			return err
-		}
-	}
-	return visit(BackupLine{
-		Raw:         r.raw,
-		Value:       e.value,
-		Key:         e.key,
-		Token:       e.token,
-		ModRevision: e.revision,
-		Replaces:    e.replaces,
-		Leased:      e.lease != 0 || e.ttl != 0,
-		Expired:     e.expired,
-		Delete:      e.delete,
-		Protected:   e.protected,
-	})
-}
-
 // bumpFloor makes new revisions and lease IDs higher than any that clients may have seen. It skips more than
 // necessary, so that it has nothing to do for later chunks with slightly higher revisions.
 func (im *importer) bumpFloor() error {
-	needed := min(im.highest+kv.SpareRevisions, kv.MaxRevision)
+	needed := min(im.lines.Totals().Revision+kv.SpareRevisions, kv.MaxRevision)
 	if needed <= im.floor {
 		return nil
 	}
@@ -115,21 +43,10 @@ func (im *importer) bumpFloor() error {
 	return nil
 }
 
-// decodeToken returns the token in e, and sets e.expired.
-func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
-	t, err := kv.DecodeToken(e.value)
-	e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli()
-	reservedName := t.Name == secret.TokenName && !t.User
-	if err != nil || t.Name != e.token || reservedName {
-		return t, r.json.Invalid("the token is damaged")
-	}
-	return t, nil
-}
-
 // addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
 // tokens learns which ones exist.
-func (im *importer) addToken(e *importEntry) error {
-	im.savedBytes += len(e.value)
+func (im *importer) addToken(e *Line) error {
+	im.savedBytes += len(e.Value)
 	if im.savedBytes > kv.MaxSavedTokenBytes {
 		return errs.ExceedsMemory
 	}
@@ -140,20 +57,20 @@ func (im *importer) addToken(e *importEntry) error {
 
 	_, exists := im.c.api.backend.Token(t.Name)
 	knownToExist := exists && im.c.req.Token.Rights.Tokens
-	if !e.expired && !knownToExist {
+	if !e.Expired && !knownToExist {
 		im.saved = append(im.saved, t)
 		im.tokenNames = append(im.tokenNames, t.Name)
 	}
 	return nil
 }
 
-// decodeWithinBudget calls decodeToken and counts the token's memory as part of the request.
-func (im *importer) decodeWithinBudget(e *importEntry) (kv.SavedToken, error) {
-	most := 16 * len(e.value) // a grant of a few bytes needs 48 bytes once decoded
+// decodeWithinBudget decodes a token and counts its memory as part of the request.
+func (im *importer) decodeWithinBudget(e *Line) (kv.SavedToken, error) {
+	most := 16 * len(e.Value) // a grant of a few bytes needs 48 bytes once decoded
 	if err := im.c.reserveBody(most); err != nil {
 		return kv.SavedToken{}, err
 	}
-	t, err := im.decodeToken(e)
+	t, err := im.lines.DecodeToken(e)
 	if err != nil {
 		return t, err
 	}
@@ -193,13 +110,13 @@ func (im *importer) restoreTokens() error {
 	case errors.Is(err, errs.TooManyTokens):
 		done.Skipped = "the cluster would have too many tokens"
 	case err != nil:
-		return im.stopped(im.line, err)
+		return im.stopped(im.lines.LineNumber(), err)
 	}
 	im.done.Tokens = done
 
 	if im.protected && done.Skipped != "" { // another client may have added a user since acceptProtected
 		if err := im.c.checkProtection(nil); err != nil {
-			return im.stopped(im.line, err)
+			return im.stopped(im.lines.LineNumber(), err)
 		}
 	}
 	return nil

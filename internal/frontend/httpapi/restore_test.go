@@ -145,7 +145,7 @@ func TestPartialRestore(t *testing.T) {
 		}
 	}
 	for part, whole := range parts {
-		if _, err := VerifyBackup(strings.NewReader(part)); !errors.Is(err, errs.Incomplete) {
+		if _, err := Verify(strings.NewReader(part)); !errors.Is(err, errs.Incomplete) {
 			t.Errorf("verify %d bytes: %v", len(part), err)
 		}
 		h, ref := newReferenceAPI(t, testLimits())
@@ -189,7 +189,7 @@ func TestVerifyBackup(t *testing.T) {
 		end(0, kv.MaxStoredRevision):   "",
 		end(0, kv.MaxStoredRevision+1): "must not exceed",
 	} {
-		got, err := VerifyBackup(strings.NewReader(backup))
+		got, err := Verify(strings.NewReader(backup))
 		if want == "" && (err != nil || !strings.HasSuffix(backup, end(int(got.Items), int(got.Revision)))) ||
 			want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%.60q: %+v, %v, want %q", backup, got, err, want)
@@ -201,7 +201,7 @@ func TestVerifyBackup(t *testing.T) {
 			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.Body)
 		}
 	}
-	if _, err := VerifyBackup(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
+	if _, err := Verify(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a file that cannot be read: %v", err)
 	}
 }

@@ -91,7 +91,7 @@ func TestExportTokens(t *testing.T) {
 		{s.as(t, "admin", 200, "GET /v1/kv", ""), ""},
 	} {
 		var names []string
-		end, bad := ReadBackup(strings.NewReader(row[0]), func(l BackupLine) error {
+		end, bad := Read(strings.NewReader(row[0]), func(l Line) error {
 			names = append(names, l.Token)
 			return nil
 		})
@@ -171,7 +171,7 @@ func TestRestoreTokensOfBadBackup(t *testing.T) {
 		tokenBackup(t, adminToken, appToken, kv.Token{Name: "root"}),
 	} {
 		s.as(t, "", 400, "POST /v1/kv?restore", bad)
-		if _, err := VerifyBackup(strings.NewReader(bad)); err == nil || s.NeedsToken() {
+		if _, err := Verify(strings.NewReader(bad)); err == nil || s.NeedsToken() {
 			t.Fatalf("%v, tokens %q from %s", err, s.names(), bad)
 		}
 	}

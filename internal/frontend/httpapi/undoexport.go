@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"fmt"
-
 	"pontoon/api"
 	"pontoon/internal/data/undo"
 )
@@ -24,24 +22,10 @@ func (u *undoCall) export() error {
 	end := api.Trailer{End: true, Revision: u.Plan.Revision}
 	u.Save = func(v undo.Version) error {
 		end.Items++
-		p.version(&v)
+		p.buf = AppendVersion(p.buf, &v, p.spill)
+		p.next()
 		return p.err
 	}
 	err = u.Run(source)
 	return c.endExport(p, end, err)
-}
-
-// version appends the line that brings a version back.
-func (p *pieces) version(v *undo.Version) {
-	e := api.Entry{Key: v.Key, Value: v.Value, ModRevision: v.ModRevision}
-	if v.Exists && v.Value == nil {
-		e.Value = []byte{} // nil would omit the field
-	}
-	p.buf = e.StreamJSON(p.buf, p.spill)
-	p.buf = p.buf[:len(p.buf)-1] // the closing brace
-	if !v.Exists {
-		p.buf = append(p.buf, `,"delete":true`...)
-	}
-	p.buf = fmt.Appendf(p.buf, `,"replaces":%d}`+"\n", v.ReplacedBy)
-	p.next()
 }

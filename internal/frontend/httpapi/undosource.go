@@ -383,8 +383,8 @@ func (u *undoCall) readBackup(b api.Backup) undo.Source {
 		defer in.Close()
 
 		var stopped error
-		lines := newEntryReader(in, storedLimits, true)
-		err = lines.visitAll(func(l BackupLine) error {
+		lines := NewReader(in, Options{Limits: StoredLimits, Backup: true})
+		err = lines.Each(func(l Line) error {
 			stopped = u.visitIfSelected(&l, visit)
 			return stopped
 		})
@@ -406,10 +406,10 @@ func (u *undoCall) fromBody() undo.Source {
 		})
 		defer pin.Begin().Release()
 
-		lines := newEntryReader(&bodyReader{c: c}, u.bodyLimits(), true)
-		lines.lines.reserve = c.resizeBody
+		options := Options{Limits: u.bodyLimits(), Backup: true, Reserve: c.resizeBody}
+		lines := NewReader(&bodyReader{c: c}, options)
 		checkProtection := sync.OnceValue(func() error { return c.checkProtection(nil) })
-		err := lines.visitAll(func(l BackupLine) error {
+		err := lines.Each(func(l Line) error {
 			if l.Protected {
 				if err := checkProtection(); err != nil {
 					return err
@@ -418,7 +418,7 @@ func (u *undoCall) fromBody() undo.Source {
 			return u.visitIfSelected(&l, visit)
 		})
 		if errors.Is(err, errBodyStopped) {
-			return lines.broken(lineText(lines.line) + ": " + err.Error())
+			return lines.Incomplete(lineText(lines.LineNumber()) + ": " + err.Error())
 		}
 		return err
 	})
@@ -427,23 +427,23 @@ func (u *undoCall) fromBody() undo.Source {
 
 // bodyLimits returns the limits for the entries in the request's body. The client can send any body, so the limits are
 // those for its ordinary writes through either API, unless it could restore a whole backup.
-func (u *undoCall) bodyLimits() entryLimits {
-	limits := storedLimits
+func (u *undoCall) bodyLimits() Limits {
+	limits := StoredLimits
 	member := &u.c.api.limits
 	switch {
 	case u.c.req.Token.Rights.Allows(kv.Span{}, true):
 	case member.ServesEtcd:
-		limits.value = max(member.MaxValueBytes, int64(member.MaxEtcdRequest()))
+		limits.ValueBytes = max(member.MaxValueBytes, int64(member.MaxEtcdRequest()))
 	default:
-		limits.key = member.MaxKeyBytes
-		limits.value = member.MaxValueBytes
+		limits.KeyBytes = member.MaxKeyBytes
+		limits.ValueBytes = member.MaxValueBytes
 	}
 	return limits
 }
 
 // visitIfSelected calls visit if a line of a backup has a selected key. A key whose lease has expired since counts as
 // leased, as it does in the history. Otherwise, the plan could change between being shown and being applied.
-func (u *undoCall) visitIfSelected(l *BackupLine, visit func(*undo.Version) error) error {
+func (u *undoCall) visitIfSelected(l *Line, visit func(*undo.Version) error) error {
 	if err := u.Stop(); err != nil {
 		return err
 	}
@@ -461,6 +461,6 @@ func (u *undoCall) visitIfSelected(l *BackupLine, visit func(*undo.Version) erro
 		ModRevision: l.ModRevision,
 		ReplacedBy:  l.Replaces,
 		Exists:      !l.Delete,
-		Leased:      l.Leased || l.Expired,
+		Leased:      l.Leased() || l.Expired,
 	})
 }

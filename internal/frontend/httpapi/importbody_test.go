@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -15,116 +14,12 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"pgregory.net/rapid"
 
 	"pontoon/api"
-	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/kvjson"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
-
-func TestLineReader(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		limit := rapid.IntRange(1, 30).Draw(t, "limit")
-		text := rapid.StringOfN(rapid.RuneFrom([]rune{'a', 'b', '\n'}), 0, 200, -1).Draw(t, "text")
-		l := newLineReader(&dripReader{t: t, text: text}, limit)
-		want := strings.SplitAfter(text, "\n")
-		for _, line := range want {
-			if line == "" {
-				continue // after the last line break
-			}
-			line = strings.TrimSuffix(line, "\n")
-			got, err := l.next()
-			if len(line) > limit {
-				if !errors.Is(err, errLineTooLong) {
-					t.Fatalf("%q: %v", line, err)
-				}
-				return
-			}
-			if err != nil || string(got) != line {
-				t.Fatalf("%q, %v; want %q", got, err, line)
-			}
-			if cap(l.buf) > limit+lineBuffer {
-				t.Fatalf("a buffer of %d bytes", cap(l.buf))
-			}
-		}
-		for range 2 {
-			if _, err := l.next(); err != io.EOF {
-				t.Fatalf("at the end: %v", err)
-			}
-		}
-	})
-}
-
-// dripReader returns a text in pieces, the last one sometimes together with io.EOF.
-type dripReader struct {
-	t    *rapid.T
-	text string
-}
-
-func (r *dripReader) Read(p []byte) (int, error) {
-	n := copy(p[:min(len(p), rapid.IntRange(0, 9).Draw(r.t, "piece"))], r.text)
-	r.text = r.text[n:]
-	if r.text == "" && rapid.Bool().Draw(r.t, "end") {
-		return n, io.EOF
-	}
-	return n, nil
-}
-
-// The buffer grows with the data that has arrived, up to its limit.
-func TestLineReaderBuffer(t *testing.T) {
-	l := newLineReader(strings.NewReader(strings.Repeat("x", 10<<20)), 1<<20)
-	if _, err := l.next(); !errors.Is(err, errLineTooLong) {
-		t.Error(err)
-	}
-	if _, err := l.next(); !errors.Is(err, errLineTooLong) || cap(l.buf) > 1<<20+2*lineBuffer {
-		t.Errorf("%v, %d bytes", err, cap(l.buf))
-	}
-}
-
-func FuzzImportLine(f *testing.F) {
-	for _, s := range []string{
-		`{"key":"k","value":"v"}`, `{"key_b64":"/w==","value_b64":"AP8=","ttl":"30s"}`, `{"key":"k","delete":true}`,
-		`{"end":true,"items":2,"revision":3}`,
-		`{"key":"k","value":"\ud83d\ude00\n","create_revision":1,"mod_revision":2,"version":3,"lease":"4","expires":"2030-01-02T03:04:05Z"}`,
-		`{`, ``, ` {} x`,
-	} {
-		f.Add([]byte(s))
-	}
-	l := entryLimits{30, 60, kvjson.MinTTL, kvjson.MaxTTL}
-	f.Fuzz(func(t *testing.T, line []byte) {
-		var r kvjson.Reader
-		r.Reset(line, 1)
-		e, err := parseImportLine(&r, &l)
-		if err != nil {
-			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) ||
-				!strings.HasPrefix(err.Error(), "line 1") {
-				t.Fatalf("%q: %v", line, err)
-			}
-			return
-		}
-		// The decoder of the standard library accepts much more, but must read the same values.
-		var loose struct {
-			api.Trailer
-			Delete bool
-		}
-		var entry api.Entry
-		if json.Unmarshal(line, &loose) != nil || json.Unmarshal(line, &entry) != nil {
-			t.Fatalf("%q was accepted, but is not JSON", line)
-		}
-		if e.end != loose.End || e.items != loose.Items || e.delete != loose.Delete || e.key != entry.Key ||
-			string(e.value) != string(entry.Value) ||
-			e.lease != entry.Lease || !e.expires.Equal(entry.Expires) {
-			t.Fatalf("%q: %+v, and by encoding/json %+v, %+v", line, e, loose, entry)
-		}
-		if !e.end && (e.key == "" || len(e.key) > l.key || int64(len(e.value)) > l.value || !e.delete &&
-			e.value == nil) {
-			t.Fatalf("%q: %+v", line, e)
-		}
-	})
-}
 
 // FuzzImport compares the response with the content of the store.
 func FuzzImport(f *testing.F) {

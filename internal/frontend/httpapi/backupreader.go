@@ -1,0 +1,218 @@
+package httpapi
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/secret"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
+)
+
+// Verify reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and tokens,
+// and the highest revision.
+func Verify(backup io.Reader) (api.Trailer, error) {
+	return Read(backup, func(Line) error { return nil })
+}
+
+// Read is like Verify, and calls visit for each line. If visit fails, it stops and returns that error.
+func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
+	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
+	err := r.Each(visit)
+	if _, invalid := errors.AsType[*errs.Error](err); invalid {
+		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
+	}
+	if err != nil {
+		return api.Trailer{}, err
+	}
+	return r.Totals(), nil
+}
+
+// Limits are the limits for each entry.
+type Limits struct {
+	KeyBytes       int
+	ValueBytes     int64
+	MinTTL, MaxTTL time.Duration
+}
+
+// StoredLimits include every entry that a store can contain.
+var StoredLimits = Limits{
+	KeyBytes:   kv.MaxKeySize,
+	ValueBytes: kv.MaxValueSize,
+	MinTTL:     time.Millisecond,
+	MaxTTL:     kv.MaxTTL,
+}
+
+// Options configure a Reader.
+type Options struct {
+	Limits Limits
+	// Backup requires the trailer, and revisions that a store can reach. It is false for an ordinary import.
+	Backup bool
+	// Reserve, if it is not nil, is called before the memory for a long line grows by n bytes, or shrinks if n is
+	// negative. If it fails, the Reader returns its error.
+	Reserve func(n int) error
+}
+
+// Reader reads and checks one line at a time. If the content is invalid, its methods return an *errs.Error that names
+// the line. Errors of the source are returned unchanged.
+type Reader struct {
+	options Options
+	lines   lineReader
+	json    kvjson.Reader // reused for each line
+	number  int64         // see LineNumber
+	totals  api.Trailer   // see Totals
+}
+
+// NewReader returns a Reader for the lines in src.
+func NewReader(src io.Reader, o Options) *Reader {
+	// The longest line has the longest key and value, with each byte escaped as \u0001.
+	const otherFields = 4 << 10
+	longest := 6*(int(o.Limits.ValueBytes)+o.Limits.KeyBytes) + otherFields
+
+	r := &Reader{options: o, lines: newLineReader(src, longest)}
+	if o.Reserve != nil {
+		r.lines.reserve = o.Reserve
+	}
+	return r
+}
+
+// LineNumber returns the number of the last line that was read, starting at 1.
+func (r *Reader) LineNumber() int64 { return r.number }
+
+// Totals returns the numbers of items and tokens that have been read, and the highest revision. End is set once the
+// trailer has been read and matches these numbers.
+func (r *Reader) Totals() api.Trailer { return r.totals }
+
+// Each calls visit for each line of a backup, until a line is invalid or visit fails. It also checks the tokens.
+func (r *Reader) Each(visit func(Line) error) error {
+	for {
+		l, err := r.Next()
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if l.Token != "" {
+			if _, err := r.DecodeToken(&l); err != nil {
+				return err
+			}
+		}
+		if err := visit(l); err != nil {
+			return err
+		}
+	}
+}
+
+// Next returns the next entry, delete or token, and io.EOF after the last one. It does not decode tokens.
+func (r *Reader) Next() (Line, error) {
+	for {
+		l, err := r.parseNext()
+		if err != nil {
+			return l, err
+		}
+		revision := max(l.ModRevision, l.trailer.Revision)
+		if r.options.Backup && revision > kv.MaxStoredRevision {
+			return l, r.json.Invalid("revisions of a backup must not exceed " + strconv.Itoa(kv.MaxStoredRevision))
+		}
+		r.totals.Revision = max(r.totals.Revision, revision)
+
+		switch {
+		case l.trailer.End:
+			if err := r.checkTrailer(l.trailer); err != nil {
+				return l, err
+			}
+			r.totals.End = true // the next iteration checks that only blank lines follow
+		case l.Token != "":
+			r.totals.Tokens++
+			return l, nil
+		default:
+			r.totals.Items++
+			if !l.timeToLive(r.options.Backup) {
+				return l, r.json.Invalid(fmt.Sprintf("expires must be within %v, the maximum TTL of a lease", kvjson.MaxTTL))
+			}
+			return l, nil
+		}
+	}
+}
+
+// parseNext parses the next line that is not blank.
+func (r *Reader) parseNext() (Line, error) {
+	text, err := r.nextText()
+	if err == io.EOF && r.options.Backup && !r.totals.End {
+		return Line{}, r.Incomplete(fmt.Sprintf("the backup ends after line %d, without its `end` line", r.number))
+	}
+	if err != nil {
+		return Line{}, err
+	}
+
+	r.json.Reset(text, r.number)
+	if r.totals.End {
+		return Line{}, r.json.Invalid("unexpected line after the end of the export")
+	}
+	l, err := parseLine(&r.json, &r.options.Limits)
+	if err != nil && r.lines.unterminated && r.options.Backup {
+		return l, r.Incomplete(fmt.Sprintf("line %d is truncated", r.number))
+	}
+	l.Raw = text
+	return l, err
+}
+
+// nextText returns the text of the next line that is not blank.
+func (r *Reader) nextText() ([]byte, error) {
+	for {
+		text, err := r.lines.next()
+		if err == io.EOF {
+			return nil, err
+		}
+		r.number++
+		if errors.Is(err, errLineTooLong) {
+			detail := fmt.Sprintf("line %d exceeds the limit of %d bytes", r.number, r.lines.limit)
+			return nil, &errs.Error{Err: errs.TooLarge, Detail: detail}
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(bytes.TrimLeft(text, " \t\r")) > 0 {
+			return text, nil
+		}
+	}
+}
+
+// checkTrailer compares the numbers in the trailer with the lines that were read.
+func (r *Reader) checkTrailer(trailer api.Trailer) error {
+	const mismatch = "line %d: the last line says %d %s, but there are %d; the export is incomplete"
+	if trailer.Items != r.totals.Items {
+		return r.Incomplete(fmt.Sprintf(mismatch, r.number, trailer.Items, "items", r.totals.Items))
+	}
+	if trailer.Tokens != r.totals.Tokens {
+		return r.Incomplete(fmt.Sprintf(mismatch, r.number, trailer.Tokens, "tokens", r.totals.Tokens))
+	}
+	return nil
+}
+
+// Incomplete returns the error for missing lines: errs.Incomplete for a backup, and otherwise errs.BadRequest.
+func (r *Reader) Incomplete(detail string) error {
+	if r.options.Backup {
+		return &errs.Error{Err: errs.Incomplete, Detail: detail}
+	}
+	return &errs.Error{Err: errs.BadRequest, Detail: detail}
+}
+
+// DecodeToken returns the token in the line that Next has just returned, and sets l.Expired. It is a separate step, so
+// that the caller can first reserve the memory, or skip the token.
+func (r *Reader) DecodeToken(l *Line) (kv.SavedToken, error) {
+	t, err := kv.DecodeToken(l.Value)
+	l.Expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli()
+	reservedName := t.Name == secret.TokenName && !t.User
+	if err != nil || t.Name != l.Token || reservedName {
+		return t, r.json.Invalid("the token is damaged")
+	}
+	return t, nil
+}

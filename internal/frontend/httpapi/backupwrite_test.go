@@ -1,0 +1,30 @@
+package httpapi
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+// A lease from --initial-data has no expiry time until the lease clock advances. It can still be backed up.
+func TestExportBeforeFirstTick(t *testing.T) {
+	l := kv.NewLoader(0)
+	e := kv.Event{Revision: 2, Entry: kv.Entry{Key: "k", CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}}
+	if err := errors.Join(l.AddLease(7, time.Hour), l.Add(&e)); err != nil {
+		t.Fatal(err)
+	}
+	var b strings.Builder
+	v, err := l.State(2).View(2)
+	if err == nil {
+		err = WriteExport(t.Context(), &b, v, false)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if end, err := Verify(strings.NewReader(b.String())); err != nil || end.Items != 1 {
+		t.Errorf("%v: %s", err, &b)
+	}
+}
