@@ -17,6 +17,7 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
@@ -24,7 +25,6 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/backup"
-	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/proposal"
@@ -424,7 +424,7 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 		limits := frontend.Limits{MaxHeap: s.quota.Memory.MaxHeap(), AbortLog: s.log}
 		ctx, pin := frontend.PinBackup(ctx, s, &limits, func() {}) // a write to a file cannot be interrupted
 		defer pin.Release()
-		return httpapi.WriteExport(ctx, w, v.WithoutHistory(), s.cfg.AlwaysAuthenticates())
+		return backupfile.WriteExport(ctx, w, v.WithoutHistory(), s.cfg.AlwaysAuthenticates())
 	})
 }
 

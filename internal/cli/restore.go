@@ -21,10 +21,10 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
-	"pontoon/internal/frontend/httpapi"
 )
 
 func restoreCommand() *cobra.Command {
@@ -155,7 +155,7 @@ func (s *selectedLines) open() io.ReadCloser {
 func (s *selectedLines) write(w io.Writer) error {
 	out := bufio.NewWriter(w)
 	end := api.Trailer{End: true, Revision: s.source.End.Revision}
-	err := readBackup(s.source, func(l httpapi.Line) error {
+	err := readBackup(s.source, func(l backupfile.Line) error {
 		if l.Key == "" || !s.keys.Has(l.Key) {
 			return nil
 		}
@@ -166,18 +166,18 @@ func (s *selectedLines) write(w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if _, err := out.Write(httpapi.AppendTrailer(nil, end)); err != nil {
+	if _, err := out.Write(backupfile.AppendTrailer(nil, end)); err != nil {
 		return err
 	}
 	return out.Flush()
 }
 
-func readBackup(s *backup.Source, visit func(httpapi.Line) error) error {
+func readBackup(s *backup.Source, visit func(backupfile.Line) error) error {
 	in, err := s.Reader()
 	if err != nil {
 		return err
 	}
-	_, err = httpapi.Read(in, visit)
+	_, err = backupfile.Read(in, visit)
 	return err
 }
 
@@ -240,7 +240,7 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 
 	var tokens []string
 	writes = map[string]int64{}
-	err = readBackup(r.source, func(l httpapi.Line) error {
+	err = readBackup(r.source, func(l backupfile.Line) error {
 		if l.Token != "" {
 			tokens = append(tokens, l.Token)
 			return nil

@@ -18,9 +18,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
-	"pontoon/internal/frontend/httpapi"
 )
 
 // This file applies an undo that needs several transactions. The keys that come back can push their old values, and the
@@ -116,10 +116,10 @@ func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Importe
 	b := planBatch{request: u}
 	var err error
 	if p.Delete.Count > 0 { // first, because the other keys may need the space
-		err = b.sendAll(lines, func(l httpapi.Line) bool { return l.Delete })
+		err = b.sendAll(lines, func(l backupfile.Line) bool { return l.Delete })
 	}
 	if err == nil {
-		err = b.sendAll(lines, func(l httpapi.Line) bool { return !l.Delete })
+		err = b.sendAll(lines, func(l backupfile.Line) bool { return !l.Delete })
 	}
 
 	changed := int(b.done.Put + b.done.Deleted)
@@ -145,8 +145,8 @@ type planBatch struct {
 }
 
 // sendAll applies the selected lines for which wanted returns true.
-func (b *planBatch) sendAll(lines *selectedLines, wanted func(httpapi.Line) bool) error {
-	err := readBackup(lines.source, func(l httpapi.Line) error {
+func (b *planBatch) sendAll(lines *selectedLines, wanted func(backupfile.Line) bool) error {
+	err := readBackup(lines.source, func(l backupfile.Line) error {
 		if l.Key == "" || !lines.keys.Has(l.Key) || !wanted(l) {
 			return nil
 		}
@@ -166,7 +166,7 @@ func (b *planBatch) sendAll(lines *selectedLines, wanted func(httpapi.Line) bool
 
 // send applies the collected lines, and starts the next batch.
 func (b *planBatch) send() error {
-	body := bytes.NewReader(httpapi.AppendTrailer(b.body, api.Trailer{End: true, Items: b.items}))
+	body := bytes.NewReader(backupfile.AppendTrailer(b.body, api.Trailer{End: true, Items: b.items}))
 	b.body = nil
 	b.items = 0
 

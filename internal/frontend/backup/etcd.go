@@ -6,8 +6,8 @@ import (
 	"errors"
 	"os"
 
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
-	"pontoon/internal/frontend/httpapi"
 )
 
 // fromEtcd opens the etcd snapshot in f, which it closes, by converting it to a backup in a temporary file. The
@@ -27,7 +27,7 @@ func (o Opener) fromEtcd(ctx context.Context, name string, f *os.File) (*Source,
 		return nil, err
 	}
 	buffer := bufio.NewWriterSize(converted, 1<<20)
-	if err := errors.Join(httpapi.WriteExport(ctx, buffer, view, snapshot.AuthRequired), buffer.Flush()); err != nil {
+	if err := errors.Join(backupfile.WriteExport(ctx, buffer, view, snapshot.AuthRequired), buffer.Flush()); err != nil {
 		return nil, errors.Join(err, converted.Close())
 	}
 

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend/httpapi"
 )
 
 // etcdSnapshot returns a snapshot with a user, a key with a lease, and another key that comes first.
@@ -59,7 +59,7 @@ func TestEtcdSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		var lines []string
-		_, err = httpapi.Read(in, func(l httpapi.Line) error {
+		_, err = backupfile.Read(in, func(l backupfile.Line) error {
 			lines = append(lines, fmt.Sprint(l.Key, l.Token, " ", l.Leased() && !l.Expired))
 			return nil
 		})

@@ -22,9 +22,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/storage"
 )
 
@@ -48,7 +48,7 @@ func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err 
 	verified := make(chan error)
 	go func() {
 		var err error
-		end, err = httpapi.Verify(r)
+		end, err = backupfile.Verify(r)
 		r.CloseWithError(err)
 		verified <- err
 	}()
@@ -291,7 +291,7 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	s := &Source{Name: name, file: f, identities: o.Identities}
 	in, err := s.Reader()
 	if err == nil {
-		s.End, err = httpapi.Read(reader{ctx, in}, func(l httpapi.Line) error {
+		s.End, err = backupfile.Read(reader{ctx, in}, func(l backupfile.Line) error {
 			if l.Key != "" && !l.Expired {
 				s.live = true
 			}

@@ -22,6 +22,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -192,7 +193,7 @@ func TestRestoreAnything(t *testing.T) {
 				old.write()
 			}
 
-			end, err := httpapi.Verify(strings.NewReader(backup))
+			end, err := backupfile.Verify(strings.NewReader(backup))
 			if err != nil || end.Items != int64(len(entries)) {
 				t.Fatalf("verified %d of %d entries: %v", end.Items, len(entries), err)
 			}

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -122,7 +123,7 @@ func export(t *testing.T, s *kv.State) []byte {
 		t.Fatal(err)
 	}
 	var backup bytes.Buffer
-	if err := httpapi.WriteExport(t.Context(), &backup, v, false); err != nil {
+	if err := backupfile.WriteExport(t.Context(), &backup, v, false); err != nil {
 		t.Fatal(err)
 	}
 	return backup.Bytes()
@@ -132,7 +133,7 @@ func export(t *testing.T, s *kv.State) []byte {
 func throughBackup(t *testing.T, s *kv.State) *kv.State {
 	t.Helper()
 	backup := export(t, s)
-	if _, err := httpapi.Verify(bytes.NewReader(backup)); err != nil {
+	if _, err := backupfile.Verify(bytes.NewReader(backup)); err != nil {
 		t.Fatal(err)
 	}
 

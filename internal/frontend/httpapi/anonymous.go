@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 )
@@ -25,7 +26,7 @@ func (c *Call) checkProtection(restoreTokens *kv.Command) error {
 		return c.api.backend.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 			state := v.State()
 			enablesAuth := restoreTokens != nil && state.RestoreEnablesAuth(restoreTokens)
-			if !ProtectsKeys(state, who.AlwaysAuthenticates() || enablesAuth) {
+			if !backupfile.ProtectsKeys(state, who.AlwaysAuthenticates() || enablesAuth) {
 				return errs.Unprotected
 			}
 			return nil

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 )
@@ -89,8 +90,8 @@ func (c *Call) export() error {
 }
 
 // exportContent returns what the request selects.
-func (c *Call) exportContent() Export {
-	content := Export{
+func (c *Call) exportContent() backupfile.Export {
+	content := backupfile.Export{
 		Span:         c.opt.span,
 		KeysOnly:     c.opt.isOn(optKeys),
 		AuthRequired: c.req.Access.AlwaysAuthenticates(),
@@ -105,7 +106,7 @@ func (c *Call) exportContent() Export {
 func (c *Call) endExport(p *pieces, end api.Trailer, err error) error {
 	switch {
 	case err == nil:
-		p.buf = AppendTrailer(p.buf, end)
+		p.buf = backupfile.AppendTrailer(p.buf, end)
 		p.done()
 		return nil
 	case !p.begun:

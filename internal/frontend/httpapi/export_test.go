@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
@@ -280,7 +281,7 @@ func TestWriteExport(t *testing.T) {
 	want := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON).Body
 	var w backupWriter
 	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error {
-		return WriteExport(t.Context(), &w, v, false)
+		return backupfile.WriteExport(t.Context(), &w, v, false)
 	})
 	if err != nil || w.String() != want || len(want) < 1_200_000 {
 		t.Errorf("%d bytes, %v; want the %d of an export", w.Len(), err, len(want))
@@ -292,7 +293,7 @@ func TestWriteExport(t *testing.T) {
 	cancel()
 	w.Reset()
 	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error {
-		return WriteExport(ctx, &w, v, false)
+		return backupfile.WriteExport(ctx, &w, v, false)
 	})
 	if !errors.Is(err, context.Canceled) || strings.Contains(w.String(), `"end":true`) {
 		t.Errorf("a canceled backup wrote %d bytes: %v", w.Len(), err)

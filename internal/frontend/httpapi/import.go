@@ -13,6 +13,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/frontend"
@@ -33,7 +34,7 @@ import (
 // take long. An explicit timeout= applies to the whole import.
 type importer struct {
 	c         *Call
-	lines     *Reader
+	lines     *backupfile.Reader
 	restore   bool // the lines are a backup
 	streaming bool // false for an import in one piece
 	timeout   time.Duration
@@ -89,16 +90,16 @@ func (c *Call) importKeys() error {
 // readFrom sets the source of the lines.
 func (im *importer) readFrom(src io.Reader) {
 	c := im.c
-	limits := Limits{
+	limits := backupfile.Limits{
 		KeyBytes:   c.api.limits.MaxKeyBytes,
 		ValueBytes: c.api.limits.MaxValueBytes,
 		MinTTL:     kvjson.MinTTL,
 		MaxTTL:     kvjson.MaxTTL,
 	}
 	if im.restore {
-		limits = StoredLimits
+		limits = backupfile.StoredLimits
 	}
-	im.lines = NewReader(src, Options{Limits: limits, Backup: im.restore, Reserve: c.resizeBody})
+	im.lines = backupfile.NewReader(src, backupfile.Options{Limits: limits, Backup: im.restore, Reserve: c.resizeBody})
 }
 
 // inSlot holds a slot during the whole import, so that a busy member rejects it before it starts, and not in the
@@ -116,7 +117,7 @@ func (im *importer) inSlot(run func() error) error {
 }
 
 // next returns the next entry or delete. A restore collects the tokens before it; other imports ignore them.
-func (im *importer) next() (e Line, err error) {
+func (im *importer) next() (e backupfile.Line, err error) {
 	for {
 		e, err = im.lines.Next()
 		if err == nil && e.Protected && !im.protected {
@@ -247,7 +248,7 @@ func (im *importer) proposePiece(body []byte) error {
 }
 
 // add adds an entry to the chunk. The caller has checked the chunk's size.
-func (im *importer) add(e *Line) {
+func (im *importer) add(e *backupfile.Line) {
 	chunk := &im.chunk
 	if chunk.first == 0 {
 		chunk.first = im.lines.LineNumber()
@@ -357,10 +358,10 @@ func (im *importer) stopped(line int64, err error) error {
 	return response
 }
 
-func entrySize(e *Line) int { return len(e.Key) + len(e.Value) }
+func entrySize(e *backupfile.Line) int { return len(e.Key) + len(e.Value) }
 
 // importOp returns the operation that applies an entry or a delete.
-func importOp(e *Line, create bool) kv.TxnOp {
+func importOp(e *backupfile.Line, create bool) kv.TxnOp {
 	if e.Delete {
 		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(e.Key)}
 	}

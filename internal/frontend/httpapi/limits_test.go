@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/quota"
@@ -161,7 +162,7 @@ func memberLimits() []limitRow {
 		},
 		{
 			fmt.Sprintf("memory for request bodies, except the first %s of each; "+
-				"for imports in chunks, only lines above %s count", sizeText(minBodyBuffer), sizeText(BufferSize)),
+				"for imports in chunks, only lines above %s count", sizeText(minBodyBuffer), sizeText(backupfile.BufferSize)),
 			memory,
 			"429; 413 if one request alone exceeds the limit",
 		},

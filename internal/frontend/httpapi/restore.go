@@ -6,13 +6,14 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 )
 
 // A restore is an import that reads a backup. It differs from other imports in three ways:
 //
 //   - It accepts every entry that a store can contain, whichever API created it and whatever the limits of the members
-//     were. Verify uses the same code, so a verified backup can be restored.
+//     were. backupfile.Verify uses the same code, so a verified backup can be restored.
 //   - It never reuses a revision or a lease ID, although clients continued to write after the backup (see kv.SkipTo).
 //   - It creates the backup's tokens, with one command, after the trailer has been verified and all keys have been
 //     written. So a restore that fails leaves no tokens behind, and does not lock out the client that must repeat it.
@@ -45,7 +46,7 @@ func (im *importer) bumpFloor() error {
 
 // addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
 // tokens learns which ones exist.
-func (im *importer) addToken(e *Line) error {
+func (im *importer) addToken(e *backupfile.Line) error {
 	im.savedBytes += len(e.Value)
 	if im.savedBytes > kv.MaxSavedTokenBytes {
 		return errs.ExceedsMemory
@@ -65,7 +66,7 @@ func (im *importer) addToken(e *Line) error {
 }
 
 // decodeWithinBudget decodes a token and counts its memory as part of the request.
-func (im *importer) decodeWithinBudget(e *Line) (kv.SavedToken, error) {
+func (im *importer) decodeWithinBudget(e *backupfile.Line) (kv.SavedToken, error) {
 	most := 16 * len(e.Value) // a grant of a few bytes needs 48 bytes once decoded
 	if err := im.c.reserveBody(most); err != nil {
 		return kv.SavedToken{}, err

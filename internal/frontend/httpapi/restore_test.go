@@ -12,6 +12,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
@@ -145,7 +146,7 @@ func TestPartialRestore(t *testing.T) {
 		}
 	}
 	for part, whole := range parts {
-		if _, err := Verify(strings.NewReader(part)); !errors.Is(err, errs.Incomplete) {
+		if _, err := backupfile.Verify(strings.NewReader(part)); !errors.Is(err, errs.Incomplete) {
 			t.Errorf("verify %d bytes: %v", len(part), err)
 		}
 		h, ref := newReferenceAPI(t, testLimits())
@@ -189,7 +190,7 @@ func TestVerifyBackup(t *testing.T) {
 		end(0, kv.MaxStoredRevision):   "",
 		end(0, kv.MaxStoredRevision+1): "must not exceed",
 	} {
-		got, err := Verify(strings.NewReader(backup))
+		got, err := backupfile.Verify(strings.NewReader(backup))
 		if want == "" && (err != nil || !strings.HasSuffix(backup, end(int(got.Items), int(got.Revision)))) ||
 			want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%.60q: %+v, %v, want %q", backup, got, err, want)
@@ -201,7 +202,7 @@ func TestVerifyBackup(t *testing.T) {
 			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.Body)
 		}
 	}
-	if _, err := Verify(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
+	if _, err := backupfile.Verify(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a file that cannot be read: %v", err)
 	}
 }

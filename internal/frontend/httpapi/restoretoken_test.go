@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -82,7 +83,7 @@ func TestExportTokens(t *testing.T) {
 	s := newTokenStore(t, true, adminToken, appToken, leadToken, writerToken)
 	var scheduled strings.Builder
 	err := s.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error {
-		return WriteExport(t.Context(), &scheduled, v, false)
+		return backupfile.WriteExport(t.Context(), &scheduled, v, false)
 	})
 	for _, row := range [][2]string{
 		{scheduled.String(), "admin app lead writer"},
@@ -91,7 +92,7 @@ func TestExportTokens(t *testing.T) {
 		{s.as(t, "admin", 200, "GET /v1/kv", ""), ""},
 	} {
 		var names []string
-		end, bad := Read(strings.NewReader(row[0]), func(l Line) error {
+		end, bad := backupfile.Read(strings.NewReader(row[0]), func(l backupfile.Line) error {
 			names = append(names, l.Token)
 			return nil
 		})
@@ -171,7 +172,7 @@ func TestRestoreTokensOfBadBackup(t *testing.T) {
 		tokenBackup(t, adminToken, appToken, kv.Token{Name: "root"}),
 	} {
 		s.as(t, "", 400, "POST /v1/kv?restore", bad)
-		if _, err := Verify(strings.NewReader(bad)); err == nil || s.NeedsToken() {
+		if _, err := backupfile.Verify(strings.NewReader(bad)); err == nil || s.NeedsToken() {
 			t.Fatalf("%v, tokens %q from %s", err, s.names(), bad)
 		}
 	}

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"pontoon/api"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/undo"
 )
 
@@ -22,7 +23,7 @@ func (u *undoCall) export() error {
 	end := api.Trailer{End: true, Revision: u.Plan.Revision}
 	u.Save = func(v undo.Version) error {
 		end.Items++
-		p.buf = AppendVersion(p.buf, &v, p.spill)
+		p.buf = backupfile.AppendVersion(p.buf, &v, p.spill)
 		p.next()
 		return p.err
 	}

@@ -16,6 +16,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend"
@@ -383,8 +384,8 @@ func (u *undoCall) readBackup(b api.Backup) undo.Source {
 		defer in.Close()
 
 		var stopped error
-		lines := NewReader(in, Options{Limits: StoredLimits, Backup: true})
-		err = lines.Each(func(l Line) error {
+		lines := backupfile.NewReader(in, backupfile.Options{Limits: backupfile.StoredLimits, Backup: true})
+		err = lines.Each(func(l backupfile.Line) error {
 			stopped = u.visitIfSelected(&l, visit)
 			return stopped
 		})
@@ -406,10 +407,10 @@ func (u *undoCall) fromBody() undo.Source {
 		})
 		defer pin.Begin().Release()
 
-		options := Options{Limits: u.bodyLimits(), Backup: true, Reserve: c.resizeBody}
-		lines := NewReader(&bodyReader{c: c}, options)
+		options := backupfile.Options{Limits: u.bodyLimits(), Backup: true, Reserve: c.resizeBody}
+		lines := backupfile.NewReader(&bodyReader{c: c}, options)
 		checkProtection := sync.OnceValue(func() error { return c.checkProtection(nil) })
-		err := lines.Each(func(l Line) error {
+		err := lines.Each(func(l backupfile.Line) error {
 			if l.Protected {
 				if err := checkProtection(); err != nil {
 					return err
@@ -427,8 +428,8 @@ func (u *undoCall) fromBody() undo.Source {
 
 // bodyLimits returns the limits for the entries in the request's body. The client can send any body, so the limits are
 // those for its ordinary writes through either API, unless it could restore a whole backup.
-func (u *undoCall) bodyLimits() Limits {
-	limits := StoredLimits
+func (u *undoCall) bodyLimits() backupfile.Limits {
+	limits := backupfile.StoredLimits
 	member := &u.c.api.limits
 	switch {
 	case u.c.req.Token.Rights.Allows(kv.Span{}, true):
@@ -443,7 +444,7 @@ func (u *undoCall) bodyLimits() Limits {
 
 // visitIfSelected calls visit if a line of a backup has a selected key. A key whose lease has expired since counts as
 // leased, as it does in the history. Otherwise, the plan could change between being shown and being applied.
-func (u *undoCall) visitIfSelected(l *Line, visit func(*undo.Version) error) error {
+func (u *undoCall) visitIfSelected(l *backupfile.Line, visit func(*undo.Version) error) error {
 	if err := u.Stop(); err != nil {
 		return err
 	}

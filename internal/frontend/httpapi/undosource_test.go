@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 )
@@ -66,7 +67,7 @@ func TestUndoFromLargeBody(t *testing.T) {
 	var reads []httpStep
 	for letter := 'a'; letter <= 'z'; letter++ {
 		key := "a/" + string(letter)
-		value := strings.Repeat(string(letter), BufferSize/8)
+		value := strings.Repeat(string(letter), backupfile.BufferSize/8)
 		entries = append(entries, key+"="+value)
 		reads = append(reads, httpStep{call: "GET /" + key, status: 200, text: value})
 	}

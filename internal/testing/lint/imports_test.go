@@ -37,6 +37,12 @@ var importRules = []struct {
 		apis := []string{"internal/frontend/httpapi", "internal/frontend/etcdapi"}
 		return within(from, apis...) && within(to, apis...)
 	}},
+	{"httpapi contains only HTTP, so only the root package needs it", func(from, to string) bool {
+		return to == "internal/frontend/httpapi" && from != "." && from != "internal/frontend/etcdapi" // see the rule above
+	}},
+	{"data, file formats and errors are independent of HTTP", func(from, to string) bool {
+		return within(to, "net/http") && within(from, "internal/data", "internal/base/strictjson", "internal/base/errs")
+	}},
 	{"only etcd's API uses gRPC", func(from, to string) bool {
 		return within(to, "google.golang.org/grpc") && !within(from, "internal/frontend/etcdapi", "tests")
 	}},

@@ -1,0 +1,33 @@
+// Package backupfile reads and writes the format of backups. Exports, imports and the saved plans of an undo have the
+// same format. Package backup decides where backups are stored, and encrypts and signs them.
+//
+// # Format
+//
+// A backup has one JSON object per line (NDJSON): first the tokens, then the entries in the order of their keys, and
+// finally a trailer. Blank lines are ignored, and unknown fields are errors.
+//
+//	{"token":"app","value_b64":"…"}
+//	{"key":"color","value":"blue","create_revision":2,"mod_revision":5,"version":2,"protected":true}
+//	{"key_b64":"/w==","value":"","create_revision":7,"mod_revision":7,"version":1,"protected":true}
+//	{"end":true,"items":2,"revision":9,"tokens":1}
+//
+// A token has its name and an encoded kv.SavedToken. Tokens come first, so that a restore knows whether they will
+// protect the keys before it writes any.
+//
+// An entry is an api.Entry, in the notation of package kvjson. Only its key and its value are required. A key with a
+// lease also has "lease" (the ID), "ttl" (the full TTL) and "expires" (an RFC 3339 time).
+//
+// If a cluster requires authentication, each entry of its exports is marked as protected. The mark is on the entries,
+// not in the trailer, because an import writes keys long before it reads the trailer, and because a part of an export
+// must keep the mark. Tokens cannot replace the mark: a cluster with a secret may have none, and an export may omit
+// them.
+//
+// The trailer is an api.Trailer. It has the revision of the store and the numbers of items (entries and deletes) and
+// tokens, so that a reader detects missing lines. Only an ordinary import may omit it.
+//
+// Imports and saved plans can also delete keys. In a saved plan, "replaces" is the revision of the version that the
+// line replaces, or 0 if the key was missing:
+//
+//	{"key":"color","value":"red","mod_revision":2,"replaces":5}
+//	{"key":"size","delete":true,"replaces":8}
+package backupfile
