@@ -18,14 +18,6 @@ import (
 	"pontoon/internal/base/logging"
 )
 
-// Stopped is the cause with which a signal cancels the context of a command or of the server.
-type Stopped struct {
-	By os.Signal
-	At time.Time
-}
-
-func (s Stopped) Error() string { return "stopped by a signal: " + s.By.String() }
-
 // stdin returns a reader for standard input that fails when c is stopped. Closing os.Stdin would not interrupt a read
 // from a terminal.
 func stdin(c *cobra.Command) io.ReadCloser {
