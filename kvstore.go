@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,7 +25,9 @@ import (
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/status"
+	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/members"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 )
@@ -48,6 +49,7 @@ type kvstore struct {
 	committedAtStart uint64     // reads wait until this entry is applied
 	failC            chan error // why the member cannot continue; has space for each goroutine of startCore
 
+	*members.Changer // membership changes
 	*status.Reporter // status, health checks and availability
 	fsm.Dispatcher   // watches
 }
@@ -173,15 +175,15 @@ func (s *kvstore) prepare(ctx context.Context, c *kv.Command) (*kv.Command, erro
 }
 
 // checkCommandLevel returns an error unless all members understand c.
-func checkCommandLevel(c *kv.Command, members *membership.Table) error {
-	if c.Level() <= members.Level() {
+func checkCommandLevel(c *kv.Command, table *membership.Table) error {
+	if c.Level() <= table.Level() {
 		return nil
 	}
-	if members.ClusterLevel == 0 {
+	if table.ClusterLevel == 0 {
 		return errs.NewCluster
 	}
 	return fmt.Errorf("%w yet: it requires level %d, but the cluster stays at level %d until all members are upgraded",
-		errs.Unsupported, c.Level(), members.Level())
+		errs.Unsupported, c.Level(), table.Level())
 }
 
 // newProposal encodes a command, if there is space for it both in the data and in proposeC.
@@ -438,62 +440,15 @@ func (s *kvstore) CredentialsVersion() uint64         { return s.data.Credential
 // FreshTokens returns when this member knows all tokens that were created before the call.
 func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.linearize(ctx) }
 
-// Membership changes. They go to the leader's confChangeC; see raftNode.changeMembers.
+// Membership changes. They go to the leader's confChangeC; members.Changer has the other methods.
 
-// AddMember adds a member as a learner, which the leader promotes to voter when it has caught up: a voter without data
-// would only weaken the quorum. created is false if the member already exists.
+// AddMember adds a member as a learner, and returns it as clients see it. created is false if it already exists.
 func (s *kvstore) AddMember(ctx context.Context, spec api.MemberAdd) (_ api.Member, created bool, err error) {
-	url, err := membership.ParseURL(spec.PeerURL)
-	if err != nil {
-		return api.Member{}, false, fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
-	}
-	learner := membership.Member{ID: spec.ID, PeerURLs: []string{url}, Learner: true, Promote: !spec.Learner}
-	created, err = s.node.changeMembers(ctx, membership.TableChange{Op: membership.OpAdd, Member: learner})
+	member, created, err := s.AddLearner(ctx, spec)
 	if err != nil {
 		return api.Member{}, false, err
 	}
-
-	table := s.node.Table()
-	id := cmp.Or(spec.ID, table.IDByURL(url)) // the leader may have chosen the ID
-	member, ok := table.Get(id)
-	if !ok {
-		return api.Member{}, false, errs.CommitTimeout // this member did not learn about it in time
-	}
 	return s.Describe(member), created, nil
-}
-
-// RemoveMember removes a member. It is not an error if no member has this ID.
-func (s *kvstore) RemoveMember(ctx context.Context, id uint64, force bool) error {
-	change := membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: id}, Force: force}
-	_, err := s.node.changeMembers(ctx, change)
-	return err
-}
-
-// UpdateMember changes the peer URL of a member.
-func (s *kvstore) UpdateMember(ctx context.Context, id uint64, peerURL string) error {
-	url, err := membership.ParseURL(peerURL)
-	if err != nil {
-		return fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
-	}
-	change := membership.TableChange{Op: membership.OpUpdate, Member: membership.Member{ID: id, PeerURLs: []string{url}}}
-	_, err = s.node.changeMembers(ctx, change)
-	return err
-}
-
-// PromoteMember makes a learner a voter, if it has caught up.
-func (s *kvstore) PromoteMember(ctx context.Context, id uint64) error {
-	_, err := s.node.changeMembers(ctx, membership.TableChange{Op: membership.OpPromote, Member: membership.Member{ID: id}})
-	return err
-}
-
-// TransferLeader transfers leadership, and returns when this member knows the new leader.
-func (s *kvstore) TransferLeader(ctx context.Context, to uint64) error {
-	change := membership.TableChange{Op: membership.OpTransferLeader, Member: membership.Member{ID: to}}
-	_, err := s.node.changeMembers(ctx, change)
-	if errors.Is(err, errs.CommitTimeout) {
-		return errs.TransferTimeout
-	}
-	return err
 }
 
 // Creating the store.
@@ -518,11 +473,23 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		failC:            make(chan error, 3),
 		Dispatcher:       fsm.NewDispatcher(n.state, data),
 	}
+	s.Changer = s.newChanger(n.confChangeC)
 	s.Reporter = s.newReporter(disk)
 	s.quota.SetMaxData(s.cfg.MaxDataBytes)
 	s.state.Watches.SetLimit(access.MaxWatches)
 	s.state.Watches.SetLargest(s.cfg.CapBuffer(watch.MaxLargeBytes))
 	return s, s.newStateMachine(loaded, disk)
+}
+
+func (s *kvstore) newChanger(confChangeC chan<- *consensus.ChangeRequest) *members.Changer {
+	return members.New(members.Options{
+		Config:      &s.cfg,
+		Node:        s.node,
+		ConfChangeC: confChangeC,
+		Raft:        &s.node.status,
+		Stopped:     s.node.doneC,
+		Log:         s.log,
+	})
 }
 
 func (s *kvstore) newReporter(disk status.Disk) *status.Reporter {

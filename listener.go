@@ -305,7 +305,7 @@ func (s *server) serveJoin(w http.ResponseWriter, r *http.Request) {
 	var req join.Request
 	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxPeerRequestBytes)).Decode(&req)
 	if err == nil {
-		_, err = s.node.changeMembers(r.Context(), req.Change())
+		_, err = s.store.Change(r.Context(), req.Change())
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)

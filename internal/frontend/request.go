@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
 )
@@ -108,7 +109,7 @@ func (r *Request) Read(f func(context.Context) error) error {
 // not check the sender of such a change, so this member checks the credentials against an up-to-date state, and cancels
 // the change if the credentials are revoked.
 func (r *Request) ChangeCluster(change func(context.Context) error) error {
-	res := kv.Result{Changed: true}
+	res := kv.Result{Changed: true} // unless the store reports otherwise
 	err := r.Wait(func(ctx context.Context) error {
 		if err := r.Access.Tokens.FreshTokens(ctx); err != nil {
 			return err
@@ -116,22 +117,12 @@ func (r *Request) ChangeCluster(change func(context.Context) error) error {
 		if err := r.StillAllowed(); err != nil {
 			return err
 		}
-		ctx, stop := r.UntilRevoked(context.WithValue(ctx, resultKey{}, &res), nil)
+		ctx, stop := r.UntilRevoked(membership.WithReport(ctx, &res.Changed), nil)
 		defer stop()
 		return change(ctx)
 	})
 	r.Audit(nil, &res, err)
 	return err
-}
-
-type resultKey struct{}
-
-// ReportChange tells ChangeCluster whether a change was made. It does nothing unless ctx comes from ChangeCluster.
-// Without a report, a request that succeeds counts as a change.
-func ReportChange(ctx context.Context, made bool) {
-	if res, ok := ctx.Value(resultKey{}).(*kv.Result); ok {
-		res.Changed = made
-	}
 }
 
 // Execute is Wait for one command, which it executes with the client's rights and writes to the audit log. If the state
