@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,8 +10,11 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	buildinfo "github.com/prometheus/client_golang/prometheus/collectors/version"
+	"go.etcd.io/etcd/client/pkg/v3/types"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/identity"
@@ -42,6 +46,23 @@ type portServer interface {
 	Serve(net.Listener) error
 	Shutdown(context.Context) error
 	Close() error
+}
+
+// loadIdentity loads the certificates of this member and the certificate authorities that it trusts, and keeps both up
+// to date.
+func (s *server) loadIdentity() (err error) {
+	if s.clientID, s.peerID, err = identity.OfMember(&s.cfg, s.log); err != nil {
+		return err
+	}
+	if s.peerID != nil {
+		s.peerID.OnTrust = s.closePeerConns // peers with a former secret are no longer members
+		s.peerID.Alone = func() bool { return len(s.table().Members) == 1 }
+		s.background.Go("peer certificates", s.peerID.Follow)
+	}
+	if s.clientID != s.peerID {
+		s.background.Go("client certificates", s.clientID.Follow)
+	}
+	return nil
 }
 
 // listen opens the ports for the HTTP API and for peers.
@@ -154,6 +175,8 @@ func (s *server) listenDebug() error {
 	return nil
 }
 
+// What each port serves.
+
 // addPort adds a port other than those of the two APIs, and keeps web pages from using it.
 func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
 	h.Handler = rules.Guard(h.Handler)
@@ -232,6 +255,17 @@ func (s *server) accessRules() *access.Access {
 	return rules
 }
 
+func (s *server) registerMetrics(reg *prometheus.Registry) {
+	reg.MustRegister(buildinfo.NewCollector("pontoon"))
+	metrics.Register(reg, s.store.Gauges)
+	if s.clientID != nil || s.peerID != nil {
+		metrics.Certificates(reg, func() time.Time { return identity.Ends(s.clientID, s.peerID) })
+	}
+	if s.backups != nil {
+		metrics.Backups(reg, s.backups.Last, s.backups.Failures)
+	}
+}
+
 // gatherer returns the contents of /metrics. If etcd's API is enabled, some metrics also appear under etcd's names.
 func (s *server) gatherer(reg *prometheus.Registry) prometheus.Gatherer {
 	if s.cfg.ListenEtcd != "" {
@@ -275,6 +309,31 @@ func (s *server) addEtcdServer(
 		s.ports = append(s.ports, port{portServer: api, listener: l, clients: true})
 	}
 	return nil
+}
+
+// The connections between members.
+
+func (s *server) peerClient() transport.PeerClient {
+	return transport.NewPeerClient(&s.cfg, s.peerID)
+}
+
+// startTransport starts rafthttp, and connects to the peers.
+func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
+	s.tr = transport.New(transport.Config{
+		ID:        types.ID(s.cfg.ID),
+		ClusterID: types.ID(clusterID),
+		URL:       s.cfg.PeerURL(),
+		Node:      s.node,
+		Call:      s.peerClient(),
+		CheckID:   s.members.CheckID,
+		Log:       logging.RateLimited(s.log),
+	})
+	s.node.connect(s.tr)
+	s.store.Connect(s.tr.Get)
+	if s.cfg.Moved {
+		s.node.addresses.Move(peers, s.cfg.Cluster)
+	}
+	s.node.addresses.ConnectAll(peers)
 }
 
 // peerHandler serves the peer port: raft's messages, and the requests that the transport does not handle itself.
@@ -322,6 +381,32 @@ func (s *server) table() *membership.Table {
 	return &membership.Table{}
 }
 
+// Serving and closing the ports.
+
+// startPorts starts serving on all ports. The returned channel receives the error of each port that stops.
+func (s *server) startPorts() <-chan error {
+	failed := make(chan error, len(s.ports))
+	for _, p := range s.ports {
+		s.serving.Go("port "+p.listener.Addr().String(), func(context.Context) { failed <- p.Serve(p.listener) })
+	}
+	return failed
+}
+
+// logStarted logs one line that shows where this member is, and what to try next.
+func (s *server) logStarted() {
+	clients := s.cfg.ListenEtcd
+	try := "etcdctl put my-key hello --endpoints " + cmp.Or(s.self.EtcdURLs...)
+	if here := s.self.ClientURL; here != "" {
+		clients = trimAddr(s.clientListener)
+		try = "curl -X PUT -d hello " + here + "/my-key"
+		if s.cfg.Secure() {
+			try = "pontoon put my-key hello --endpoints " + here + s.cfg.ClientFlags()
+		}
+	}
+	s.log.Info(fmt.Sprintf("member %d of cluster %016x serves clients on %s, peers on %s, data in %s; try: %s",
+		s.cfg.ID, uint64(s.tr.ClusterID), clients, trimAddr(s.peerListeners...), s.cfg.DataDir, try))
+}
+
 // trimAddr returns the addresses of listeners, with * for all interfaces.
 func trimAddr(listeners ...net.Listener) string {
 	var addrs []string
@@ -329,4 +414,34 @@ func trimAddr(listeners ...net.Listener) string {
 		addrs = append(addrs, strings.Replace(l.Addr().String(), "[::]", "*", 1))
 	}
 	return strings.Join(addrs, ",")
+}
+
+// drainClients stops accepting requests, and gives those in progress some time to complete. HTTP/2 also needs this time
+// to close its connections. It waits longer if there are still writes, and a majority to commit them.
+func (s *server) drainClients() {
+	const rounds = 4
+	for range rounds {
+		ctx, cancel := context.WithTimeout(context.Background(), 1200*time.Millisecond)
+		for _, p := range s.ports {
+			if p.clients {
+				_ = p.Shutdown(ctx) // closePorts closes the remaining connections
+			}
+		}
+		cancel()
+
+		status := s.node.status.Load()
+		hasMajority := status.AliveVoters > len(status.Members.Voters())/2
+		if len(s.node.proposals.Open()) == 0 || !hasMajority {
+			return
+		}
+	}
+}
+
+// closePorts closes all ports and their connections.
+func (s *server) closePorts() error {
+	var err error
+	for _, p := range s.ports {
+		err = errors.Join(err, p.Close())
+	}
+	return err
 }

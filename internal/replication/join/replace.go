@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/replication/storage"
 )
 
@@ -218,4 +221,22 @@ func (j *Joiner) rename(self membership.Member) {
 		j.Log.Info("this member was added with a different ID", zap.Uint64("new", self.ID))
 	}
 	j.Cfg.Rename(self.ID)
+}
+
+var oldFilesTask = logging.Task{
+	Name:    "retired files",
+	Message: "could not delete the retired member's files; will retry",
+	Hint:    "check that the data directory is writable",
+}
+
+// DeleteOldFiles deletes the files that this member had before it retired, if any. It retries until ctx ends.
+func DeleteOldFiles(ctx context.Context, disk *storage.Store, log *zap.Logger) {
+	for ctx.Err() == nil {
+		err := disk.DeleteOldFiles()
+		oldFilesTask.Report(log, err)
+		if err == nil {
+			return
+		}
+		wait.Sleep(ctx, time.Minute)
+	}
 }

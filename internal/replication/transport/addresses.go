@@ -1,6 +1,8 @@
 package transport
 
 import (
+	"slices"
+
 	"go.etcd.io/etcd/client/pkg/v3/types"
 
 	"pontoon/internal/base/membership"
@@ -19,12 +21,15 @@ type Addresses struct {
 // movedURL is the URL of a member according to --moved, and the one that it replaces.
 type movedURL struct{ from, to string }
 
-// Move makes the member reachable at URL to, although the member table has from.
-func (a *Addresses) Move(id uint64, from, to string) {
-	if a.moved == nil {
-		a.moved = map[uint64]movedURL{}
+// Move makes the URLs from --cluster take precedence over those in the member table.
+func (a *Addresses) Move(t *membership.Table, cluster []membership.ClusterEntry) {
+	a.moved = map[uint64]movedURL{}
+	for _, flagged := range cluster {
+		recorded, ok := t.Get(flagged.ID)
+		if ok && !slices.Contains(recorded.PeerURLs, flagged.URL) {
+			a.moved[flagged.ID] = movedURL{from: recorded.PeerURLs[0], to: flagged.URL}
+		}
 	}
-	a.moved[id] = movedURL{from: from, to: to}
 }
 
 // Updated is called when a change has given a member a new URL, which replaces that of Move.
