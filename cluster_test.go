@@ -39,6 +39,7 @@ import (
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
 	"pontoon/internal/testing/effort"
@@ -212,19 +213,26 @@ func (c *testCluster) tryStart(id uint64, wrap wrapDisk) (*testNode, error) {
 	if wrap != nil {
 		store = wrap(disk, loaded)
 	}
-	n.node, err = newRaftNode(n.cfg, incarnation, loaded, slowDisk{store}, c.logger, metrics.New(prometheus.NewRegistry()))
+	proposeC := make(chan *proposal.Proposal, proposeQueue)
+	confChangeC := make(chan *consensus.ChangeRequest)
+	events := metrics.New(prometheus.NewRegistry())
+	n.node, err = newRaftNode(n.cfg, incarnation, loaded, slowDisk{store}, proposeC, confChangeC, c.logger, events)
 	if err != nil {
 		return nil, errors.Join(err, disk.Close())
 	}
 	n.port = c.net.Attach(id, n.node)
 	n.node.connect(n.port)
-	n.store, n.fsm = newKVStore(n.node, loaded, disk)
+	n.store, n.fsm = newKVStore(n.node, loaded, disk, proposeC, confChangeC)
 	if loaded.Snap.Index == 0 { // a joining member gets the addresses of its peers when it is accepted
 		for _, m := range c.currentTable().Members {
 			n.port.AddPeer(types.ID(m.ID), m.PeerURLs)
 		}
 	}
-	n.store.startCore(n.core, c.commits(n), n.fsm)
+	commitC := c.commits(n)
+	n.fsm.RunSnapshotsIn(n.core)
+	n.core.Go("raft loop", func(ctx context.Context) { n.store.reportFailure(n.node.serveChannels(ctx)) })
+	n.core.Go("WAL writer", func(context.Context) { n.store.reportFailure(n.node.writeWAL()) })
+	n.core.Go("state machine", func(context.Context) { n.store.readCommits(commitC, n.fsm) })
 	n.background.Go("watch dispatcher", n.store.Dispatch)
 	n.background.Go("scrubber", n.fsm.Scrub)
 	c.nodes[id] = n

@@ -321,7 +321,7 @@ func TestRemovalResolvesDifference(t *testing.T) {
 		l.waitForStatus(consistency.Suspect)
 		bad.waitForStatus(consistency.Suspect)
 		late := proposal.New(&kv.Command{Op: kv.OpPut, Key: "late"})
-		l.node.proposeC <- late // Propose would wait for the result of the comparison
+		l.store.proposeC <- late // Propose would wait for the result of the comparison
 		clock := func() (clock, revision int64) {
 			l.store.data.RLock()
 			defer l.store.data.RUnlock()
@@ -752,18 +752,18 @@ func TestServerConnectsItsParts(t *testing.T) {
 		cfg.ApplyMemoryLimit(64 << 30)
 		s := newServer(cfg, zap.NewNop())
 		ctx, stop := context.WithCancel(t.Context())
-		must(t, s.open(ctx))
+		must(t, s.start(ctx))
 		q := s.store.quota
 		if got := []int64{s.disk.Reserve, s.disk.MaxState, q.Memory.MaxHeap(), q.MaxData()}; q.DiskFree() == 0 ||
 			!slices.Equal(got, []int64{130 << 20, 48 << 30, 48 << 30, 40 << 20}) {
 			t.Errorf("the limits are %d, and %d bytes are free", got, q.DiskFree())
 		}
 		var drained []bool
-		for _, p := range s.ports { // virtual time would not pass while a real port is served
+		for _, p := range s.ports {
 			drained = append(drained, p.clients)
-			must(t, errors.Join(p.listener.Close(), p.Close()))
 		}
-		if s.ports = nil; !slices.Equal(drained, []bool{false, true, true}) {
+		s.dropPorts(t)
+		if !slices.Equal(drained, []bool{false, true, true}) {
 			t.Errorf("requests are completed at the ports for peers, HTTP and etcd's API: %v", drained)
 		}
 		ended := make(chan error)

@@ -143,7 +143,7 @@ func startMember(t *testing.T, args []string, environ ...string) (*server, portC
 	must(t, err)
 	s := newServer(cfg, zap.NewNop())
 	s.renamed = func(uint64) {}
-	must(t, s.open(t.Context()))
+	must(t, s.start(t.Context()))
 	ctx, stop := context.WithCancel(context.Background())
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.run(ctx) }()

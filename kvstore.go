@@ -37,6 +37,8 @@ import (
 // Its map from keys to values is a kv.State, a B-tree. Only readCommits writes to it, and handlers read it under a lock.
 // Values are never modified, so what a handler has read stays valid after the lock is released.
 type kvstore struct {
+	proposeC chan<- *proposal.Proposal // commands for the raft loop
+
 	data  *replica.Replica // the kv.State and its lock
 	state *fsm.Shared      // how far the log has been applied to data
 	node  *raftNode
@@ -47,9 +49,9 @@ type kvstore struct {
 	backups *backup.Schedule // nil if backups are turned off; set before the member serves requests
 
 	committedAtStart uint64     // reads wait until this entry is applied
-	failC            chan error // why the member cannot continue; has space for each goroutine of startCore
+	failC            chan error // why the member cannot continue; has space for three (see reportFailure)
 
-	*members.Changer // membership changes
+	*members.Changer // sends membership changes to confChangeC
 	*status.Reporter // status, health checks and availability
 	fsm.Dispatcher   // watches
 }
@@ -83,7 +85,7 @@ func (s *kvstore) submit(ctx context.Context, c *kv.Command, becameOutdated <-ch
 		return nil, err
 	}
 	select {
-	case s.node.proposeC <- p:
+	case s.proposeC <- p:
 		return p, nil
 	case <-ctx.Done():
 	case <-becameOutdated:
@@ -460,9 +462,13 @@ type dataDir interface {
 }
 
 // newKVStore returns the store for handlers and, separately, the state machine that applies commits.
-func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *fsm.FSM) {
+func newKVStore(
+	n *raftNode, loaded *storage.Loaded, disk dataDir,
+	proposeC chan<- *proposal.Proposal, confChangeC chan<- *consensus.ChangeRequest,
+) (*kvstore, *fsm.FSM) {
 	data := &replica.Replica{State: loaded.State, PastReads: make(chan struct{}, config.MaxPastReads), Stopped: n.doneC}
 	s := &kvstore{
+		proposeC:         proposeC,
 		data:             data,
 		state:            n.state,
 		node:             n,
@@ -473,7 +479,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		failC:            make(chan error, 3),
 		Dispatcher:       fsm.NewDispatcher(n.state, data),
 	}
-	s.Changer = s.newChanger(n.confChangeC)
+	s.Changer = s.newChanger(confChangeC)
 	s.Reporter = s.newReporter(disk)
 	s.quota.SetMaxData(s.cfg.MaxDataBytes)
 	s.state.Watches.SetLimit(access.MaxWatches)
@@ -529,21 +535,8 @@ func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FS
 	}, n.Table(), loaded)
 }
 
-// startCore starts the raft loop, the WAL writer and the state machine in g. When g is stopped, the loop ends, and the
-// other two finish its work. If one of them cannot continue, failC receives the reason.
-func (s *kvstore) startCore(g *wait.Group, commitC <-chan *fsm.Commit, machine *fsm.FSM) {
-	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {
-		g.Go("snapshot writer", func(context.Context) { machine.WriteSnapshot(h, state) })
-	}
-	machine.StartPurge = func(index uint64) {
-		g.Go("snapshot deletion", func(context.Context) { machine.Purge(index) })
-	}
-	g.Go("raft loop", func(ctx context.Context) { s.reportFailure(s.node.serveChannels(ctx)) })
-	g.Go("WAL writer", func(context.Context) { s.reportFailure(s.node.writeWAL()) })
-	g.Go("state machine", func(context.Context) { s.readCommits(commitC, machine) })
-}
-
-// reportFailure sends err to failC, unless it is nil. Each goroutine reports at most one failure.
+// reportFailure sends err to failC, unless it is nil. The raft loop, the WAL writer and the state machine each report
+// at most one failure.
 func (s *kvstore) reportFailure(err error) {
 	if err != nil {
 		s.failC <- err

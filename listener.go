@@ -48,6 +48,21 @@ type portServer interface {
 	Close() error
 }
 
+// openPorts opens the ports for the HTTP API, peers and profiles, and the files that serving needs: the certificates and
+// the audit log. The ports for health checks and etcd's API follow in addServers.
+func (s *server) openPorts() error {
+	if err := s.loadIdentity(); err != nil {
+		return err
+	}
+	if err := s.listen(); err != nil {
+		return err
+	}
+	if err := s.listenDebug(); err != nil {
+		return err
+	}
+	return s.openAuditLog()
+}
+
 // loadIdentity loads the certificates of this member and the certificate authorities that it trusts, and keeps both up
 // to date.
 func (s *server) loadIdentity() (err error) {
@@ -184,23 +199,24 @@ func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
 }
 
 // addServers sets up what is served on each port: requests from peers, the HTTP API, health checks, and etcd's API.
-func (s *server) addServers(reg *prometheus.Registry) error {
+func (s *server) addServers(routes httpapi.Routes) error {
+	s.registerMetrics()
 	limits := s.apiLimits()
 	rules := s.accessRules()
-	counts := httpapi.NewMetrics(reg, rules)
-	allMetrics := s.gatherer(reg)
+	counts := httpapi.NewMetrics(s.registry, rules)
+	allMetrics := s.gatherer()
 
 	for _, l := range s.peerListeners {
 		s.addPort(transport.NewServer(s.peerHandler(), s.log), l, rules)
 	}
-	handler := httpapi.New(s.store, s.store.routes(), limits, rules, counts, allMetrics, s.log)
+	handler := httpapi.New(s.store, routes, limits, rules, counts, allMetrics, s.log)
 	if s.clientListener != nil {
 		s.ports = append(s.ports, port{portServer: conns.NewServer(handler, s.log), listener: s.clientListener, clients: true})
 	}
 	if err := s.addHealthServers(allMetrics); err != nil {
 		return err
 	}
-	monitoring := etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(allMetrics), Public: s.cfg.PublicMetrics}
+	monitoring := etcdapi.Monitoring{Registry: s.registry, Handler: metrics.Handler(allMetrics), Public: s.cfg.PublicMetrics}
 	return s.addEtcdServer(rules, limits, monitoring, s.v1OnEtcdPort(handler))
 }
 
@@ -255,23 +271,23 @@ func (s *server) accessRules() *access.Access {
 	return rules
 }
 
-func (s *server) registerMetrics(reg *prometheus.Registry) {
-	reg.MustRegister(buildinfo.NewCollector("pontoon"))
-	metrics.Register(reg, s.store.Gauges)
+func (s *server) registerMetrics() {
+	s.registry.MustRegister(buildinfo.NewCollector("pontoon"))
+	metrics.Register(s.registry, s.store.Gauges)
 	if s.clientID != nil || s.peerID != nil {
-		metrics.Certificates(reg, func() time.Time { return identity.Ends(s.clientID, s.peerID) })
+		metrics.Certificates(s.registry, func() time.Time { return identity.Ends(s.clientID, s.peerID) })
 	}
 	if s.backups != nil {
-		metrics.Backups(reg, s.backups.Last, s.backups.Failures)
+		metrics.Backups(s.registry, s.backups.Last, s.backups.Failures)
 	}
 }
 
 // gatherer returns the contents of /metrics. If etcd's API is enabled, some metrics also appear under etcd's names.
-func (s *server) gatherer(reg *prometheus.Registry) prometheus.Gatherer {
+func (s *server) gatherer() prometheus.Gatherer {
 	if s.cfg.ListenEtcd != "" {
-		return prometheus.Gatherers{s.tr, metrics.WithEtcdNames(reg)}
+		return prometheus.Gatherers{s.tr, metrics.WithEtcdNames(s.registry)}
 	}
-	return prometheus.Gatherers{s.tr, reg}
+	return prometheus.Gatherers{s.tr, s.registry}
 }
 
 // addHealthServers opens the ports for health checks and metrics.
@@ -319,6 +335,7 @@ func (s *server) peerClient() transport.PeerClient {
 
 // startTransport starts rafthttp, and connects to the peers.
 func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
+	s.running.Store(s.node)
 	s.tr = transport.New(transport.Config{
 		ID:        types.ID(s.cfg.ID),
 		ClusterID: types.ID(clusterID),
@@ -383,13 +400,12 @@ func (s *server) table() *membership.Table {
 
 // Serving and closing the ports.
 
-// startPorts starts serving on all ports. The returned channel receives the error of each port that stops.
-func (s *server) startPorts() <-chan error {
-	failed := make(chan error, len(s.ports))
+// servePorts starts serving on all ports.
+func (s *server) servePorts() {
+	s.portFailed = make(chan error, len(s.ports))
 	for _, p := range s.ports {
-		s.serving.Go("port "+p.listener.Addr().String(), func(context.Context) { failed <- p.Serve(p.listener) })
+		s.serving.Go("port "+p.listener.Addr().String(), func(context.Context) { s.portFailed <- p.Serve(p.listener) })
 	}
-	return failed
 }
 
 // logStarted logs one line that shows where this member is, and what to try next.

@@ -18,21 +18,26 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// openServer returns a server that is ready to run. It has no ports, because virtual time would not pass while a real
-// port is served.
-func openServer(t *testing.T, flags ...string) *server {
+// startServer returns a started server without ports. The caller must run it.
+func startServer(t *testing.T, flags ...string) *server {
 	t.Helper()
 	defaults := []string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0"}
 	cfg, err := config.Parse(append(defaults, flags...), nil)
 	must(t, err)
 	cfg.ApplyMemoryLimit(64 << 30)
 	s := newServer(cfg, zap.NewNop())
-	must(t, s.open(t.Context()))
-	for _, p := range s.ports {
-		must(t, errors.Join(p.listener.Close(), p.Close()))
-	}
-	s.ports = nil
+	must(t, s.start(t.Context()))
+	s.dropPorts(t)
 	return s
+}
+
+// dropPorts lets a started server continue without its ports, because virtual time does not pass while a real port is
+// served.
+func (s *server) dropPorts(t *testing.T) {
+	must(t, s.closePorts())
+	s.serving.Stop(t.Context())
+	s.ports = nil
+	s.portFailed = nil
 }
 
 // runFor runs a server, and stops it after a while as a signal would.
@@ -93,7 +98,7 @@ func TestStopWaitsForGoroutines(t *testing.T) {
 		for groupName, group := range groups {
 			t.Run(tt.name+"/"+groupName, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					s := openServer(t)
+					s := startServer(t)
 					closedEarly := make(chan bool, 1)
 					group(s).Go("task", func(ctx context.Context) {
 						<-ctx.Done()
@@ -126,7 +131,7 @@ func TestDiskErrorWhileStopping(t *testing.T) {
 	for _, reason := range []error{nil, errRemoved, storage.ErrRetired} {
 		t.Run(fmt.Sprint(reason), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := openServer(t)
+				s := startServer(t)
 				s.core.Go("last write", func(ctx context.Context) {
 					<-ctx.Done()
 					s.store.reportFailure(storage.ErrDisk)

@@ -692,10 +692,9 @@ func TestPortsRejectWebPages(t *testing.T) {
 		"--listen-etcd=127.0.0.1:0", "--listen-health=127.0.0.1:0", "--listen-debug=127.0.0.1:0"}, nil)
 	must(t, err)
 	s := newServer(cfg, zap.NewNop())
-	must(t, s.open(t.Context()))
-	defer func() { must(t, errors.Join(s.closePorts(), s.close())) }()
+	must(t, s.start(t.Context()))
+	defer func() { must(t, s.stop(nil)) }()
 	for i, p := range s.ports {
-		go p.Serve(p.listener)
 		for _, request := range []string{"GET /livez HTTP/1.1\r\nHost: evil.example", "PRI / HTTP/1.1\r\nHost: evil.example",
 			"POST /raft HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example"} {
 			c := rawhttp.Dial(t, p.listener.Addr().String())

@@ -31,7 +31,7 @@ type soleMember struct {
 }
 
 func startSoleMember(t *testing.T, flags ...string) *soleMember {
-	m := &soleMember{server: openServer(t, flags...), t: t}
+	m := &soleMember{server: startServer(t, flags...), t: t}
 	m.capacity.Store(1 << 30)
 	m.files = m.measure
 

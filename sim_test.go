@@ -166,7 +166,9 @@ type simNode struct {
 // startSimNode is a simulation.Start.
 func startSimNode(env simulation.Env) (simulation.Node, *fsm.FSM, error) {
 	met := metrics.New(prometheus.NewRegistry())
-	n, err := newRaftNode(env.Config, env.Incarnation, env.Loaded, env.Disk, env.Logger, met)
+	proposeC := make(chan *proposal.Proposal, proposeQueue)
+	confChangeC := make(chan *consensus.ChangeRequest)
+	n, err := newRaftNode(env.Config, env.Incarnation, env.Loaded, env.Disk, proposeC, confChangeC, env.Logger, met)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -175,7 +177,7 @@ func startSimNode(env simulation.Env) (simulation.Node, *fsm.FSM, error) {
 	step := n.admit
 	n.admit = func(m *raftpb.Message) { env.Admitted(m); step(m) }
 	n.connect(env.Peers)
-	store, machine := newKVStore(n, env.Loaded, env.Disk)
+	store, machine := newKVStore(n, env.Loaded, env.Disk, proposeC, confChangeC)
 	return &simNode{n, store}, machine, nil
 }
 
@@ -229,7 +231,7 @@ func (n *simNode) Propose(c *kv.Command) (*proposal.Proposal, error) {
 		return nil, err
 	}
 	select {
-	case n.proposeC <- p:
+	case n.store.proposeC <- p:
 		return p, nil
 	default:
 		n.proposals.Release(p)

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/storage"
@@ -94,6 +96,16 @@ var snapshotTask = logging.Task{
 	Name:    "snapshot",
 	Message: "snapshot postponed: not enough disk space; the log keeps growing",
 	Hint:    "free some space",
+}
+
+// RunSnapshotsIn sets StartWriter and StartPurge, so that goroutines of g write and delete the snapshots.
+func (f *FSM) RunSnapshotsIn(g *wait.Group) {
+	f.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {
+		g.Go("snapshot writer", func(context.Context) { f.WriteSnapshot(h, state) })
+	}
+	f.StartPurge = func(index uint64) {
+		g.Go("snapshot deletion", func(context.Context) { f.Purge(index) })
+	}
 }
 
 // WriteSnapshot writes a snapshot, and records it in the log.
