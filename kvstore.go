@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -16,7 +15,6 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
@@ -387,50 +385,11 @@ func (s *kvstore) backupStatus() *api.BackupStatus {
 	return s.backups.Status()
 }
 
-// replaces reports whether this member has taken the place of the member with this ID.
-func (s *kvstore) replaces(id uint64) bool {
-	current, ok := s.node.Table().Current(id)
-	return ok && current.ID == s.cfg.ID
-}
+// The methods of backup.Store.
 
-// position returns the index of this member in the member table, or -1, and the number of members.
-func (s *kvstore) position() (index, members int) {
-	table := s.node.Table()
-	return table.Index(s.cfg.ID), len(table.Members)
-}
-
-// catchUp waits until this member has every write that was acknowledged before the call. Unlike a read, it keeps trying
-// without a leader, so that a backup does not fail merely because the other members start a little later.
-func (s *kvstore) catchUp(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.MaxTimeout)
-	defer cancel()
-	for {
-		err := s.node.linearize(ctx)
-		if err == nil || wait.Sleep(ctx, time.Second) != nil {
-			return err
-		}
-	}
-}
-
-// export writes all keys to w, including every write that was acknowledged before the call. Unlike a linearizable Read,
-// it works on a member that is out of space, because the backup may go to another disk. It fails with
-// errs.BackupAborted if writes need the memory of the old values that it holds.
-func (s *kvstore) export(ctx context.Context, w io.Writer) error {
-	waitCtx, cancel := context.WithTimeout(ctx, s.cfg.MaxTimeout) // the log then shows why there is no backup
-	defer cancel()
-	if err := s.node.linearize(waitCtx); err != nil {
-		return err
-	}
-	if err := s.Sync(waitCtx, frontend.ReadOptions{Stale: true}); err != nil {
-		return err
-	}
-	return s.data.Read(ctx, 0, true, func(v *kv.View) error {
-		limits := frontend.Limits{MaxHeap: s.quota.Memory.MaxHeap(), AbortLog: s.log}
-		ctx, pin := frontend.PinBackup(ctx, s, &limits, func() {}) // a write to a file cannot be interrupted
-		defer pin.Release()
-		return backupfile.WriteExport(ctx, w, v.WithoutHistory(), s.cfg.AlwaysAuthenticates())
-	})
-}
+func (s *kvstore) CatchUp(ctx context.Context) error { return s.node.linearize(ctx) }
+func (s *kvstore) Summary() replica.Summary          { return s.data.Summary() }
+func (s *kvstore) Table() *membership.Table          { return s.node.Table() }
 
 // Tokens, for package access.
 

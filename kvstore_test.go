@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/backup"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/proposal"
@@ -314,6 +315,10 @@ func TestUpdatesAboveDataLimit(t *testing.T) {
 	})
 }
 
+func (n *testNode) export(ctx context.Context, w io.Writer) error {
+	return backup.Export(ctx, w, n.store, &n.cfg, n.c.logger)
+}
+
 // A scheduled backup contains all writes that were acknowledged before it started. A member that cannot ensure that
 // writes none.
 func TestBackupIsUpToDate(t *testing.T) {
@@ -323,11 +328,11 @@ func TestBackupIsUpToDate(t *testing.T) {
 		c.isolate(f.id, true)
 		l.mustPut("late", "v")
 		var b strings.Builder
-		if err := f.store.export(c.ctx(), &b); err == nil || b.Len() > 0 {
+		if err := f.export(c.ctx(), &b); err == nil || b.Len() > 0 {
 			t.Errorf("a member that was cut off wrote %q, %v", b.String(), err)
 		}
 		c.isolate(f.id, false)
-		c.wait("a backup", func() bool { return f.store.export(c.ctx(), &b) == nil })
+		c.wait("a backup", func() bool { return f.export(c.ctx(), &b) == nil })
 		if !strings.Contains(b.String(), `"late"`) {
 			t.Errorf("the backup is %q", b.String())
 		}
@@ -339,9 +344,9 @@ func TestBackupGivesWayToWrites(t *testing.T) {
 	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		n.mustPut("k", "old")
-		n.store.quota.Memory = 100
+		n.cfg.Memory = 100
 		r, w := io.Pipe()
-		go func() { w.CloseWithError(n.store.export(t.Context(), w)) }()
+		go func() { w.CloseWithError(n.export(t.Context(), w)) }()
 		time.Sleep(time.Second)
 
 		n.mustPut("k", "new")

@@ -13,6 +13,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/replication/storage"
@@ -63,9 +64,9 @@ func TestMembersShareBackupDirectory(t *testing.T) {
 		defer cancel()
 		var running sync.WaitGroup
 		for _, n := range c.nodes {
-			s := &server{cfg: n.store.cfg, log: zap.NewNop(), store: n.store, disk: &storage.Store{Dir: n.store.cfg.DataDir}}
-			must(t, s.scheduleBackups(1))
-			running.Go(func() { s.backups.Run(ctx) })
+			s, err := backup.NewSchedule(&n.cfg, 1, n.store, n.disk, func() []secret.Secret { return nil }, zap.NewNop())
+			must(t, err)
+			running.Go(func() { s.Run(ctx) })
 		}
 		running.Wait()
 

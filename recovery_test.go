@@ -680,7 +680,7 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 			leader.onLoop(func() { other = leader.node.rules.TransferTarget() == 6-n.id-leader.id })
 			return other
 		})
-		must(t, n.store.export(c.ctx(), io.Discard)) // the backup may go to another disk
+		must(t, n.export(c.ctx(), io.Discard)) // the backup may go to another disk
 
 		for _, n := range c.nodes {
 			n.store.quota.SetDisk(0)

@@ -1,7 +1,7 @@
 // Package backup writes backups of a member's data to a directory or a bucket at regular intervals, and deletes old
 // ones. Each file is an export as returned by GET /v1/kv, optionally encrypted with age. An Opener reads them.
 //
-//	s := backup.Schedule{Dir: dir, Every: 4 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, …}
+//	s, err := backup.NewSchedule(cfg, clusterID, store, disk, secrets, log)
 //	s.Run(ctx)
 //
 // An older backup is deleted when the new one is on disk and has been verified (retention.go), or when the member needs
@@ -28,7 +28,6 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/storage"
 )
@@ -44,25 +43,18 @@ type Schedule struct {
 	DefaultDir string // the directory for backups in the data directory, whether or not it is Dir
 	Staging    string // directory on Disk for a backup until it is uploaded
 	Every      time.Duration
-	Keep       int      // number of the newest files to keep; at least 1
-	Recipients []string // public keys to encrypt backups for, if any
+	Timeout    time.Duration // how long to wait until Store has the current data
+	Keep       int           // number of the newest files to keep; at least 1
+	Recipients []string      // public keys to encrypt backups for, if any
 	// Secrets returns the current cluster secrets, if any. The first one signs backups, and all are trusted.
 	Secrets func() []secret.Secret
 
-	Cluster, Member uint64                      // part of the file names
-	Replaces        func(member uint64) bool    // reports whether Member is the successor of another member
-	Position        func() (index, members int) // returns the index of Member among all members, or -1
+	Cluster, Member uint64 // part of the file names
 
-	CatchUp func(ctx context.Context) error              // waits until the member has the current data
-	Summary func() replica.Summary                       // returns the size of the data
-	Write   func(ctx context.Context, w io.Writer) error // writes an export of one revision
-
-	Disk Disk
-	// Limit returns a writer that fails before Disk is too full. It covers other file systems that share their free
-	// space with Disk.
-	Limit func(*os.File) io.Writer
-
-	Log *zap.Logger
+	Store Store
+	Write func(ctx context.Context, w io.Writer) error // calls Export, except in tests
+	Disk  Disk
+	Log   *zap.Logger
 
 	local    atomic.Bool // Dir is on Disk
 	status   wait.Value[api.BackupStatus]
@@ -139,15 +131,16 @@ func (s *Schedule) Run(ctx context.Context) {
 // all disks at the same moment. One delay is enough, because each later check and backup is timed from an earlier one.
 // The first member does not wait.
 func (s *Schedule) stagger(ctx context.Context) {
-	index, members := s.Position()
+	table := s.Store.Table()
+	index := table.Index(s.Member)
 	if index <= 0 {
 		return
 	}
 	s.untilDue(ctx, 0) // Status shows the existing backups in the meantime
 
 	// The delay counts from the election of a leader, for which the first member's backup waits too.
-	_ = s.CatchUp(ctx) // runOnce reports the error if it persists
-	wait.Sleep(ctx, min(interval, s.Every)*time.Duration(index)/time.Duration(members))
+	_ = s.catchUp(ctx) // runOnce reports the error if it persists
+	wait.Sleep(ctx, min(interval, s.Every)*time.Duration(index)/time.Duration(len(table.Members)))
 }
 
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
@@ -234,7 +227,7 @@ func (s *Schedule) hasDoubled(own []file) bool {
 	for _, f := range own {
 		most = max(most, f.Keys)
 	}
-	return most > 0 && int64(s.Summary().Keys) >= 2*most
+	return most > 0 && int64(s.Store.Summary().Keys) >= 2*most
 }
 
 // verify reports whether a backup exists, is complete and, in a cluster with a secret, is authenticated. An object in a
@@ -325,8 +318,8 @@ func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
 // runOnce writes a backup, then deletes those that are no longer needed. If the store is empty, it does neither, and
 // returns ErrEmpty.
 func (s *Schedule) runOnce(ctx context.Context) error {
-	err := s.CatchUp(ctx)
-	if s.Summary().Keys == 0 { // also after an error, because there is nothing to lose
+	err := s.catchUp(ctx)
+	if s.Store.Summary().Keys == 0 { // also after an error, because there is nothing to lose
 		return ErrEmpty
 	}
 	if err != nil {
@@ -388,7 +381,7 @@ func (s *Schedule) write(ctx context.Context, number int, secrets []secret.Secre
 		return f, err
 	}
 	s.Locate()
-	out := s.Limit(temp)
+	out := s.Disk.KeepReserve(temp)
 	if s.writesToDataDisk() {
 		out = roomWriter{s, out}
 		s.unfinished.Store(temp)

@@ -17,8 +17,10 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/replica"
+	"pontoon/internal/frontend"
 	"pontoon/internal/replication/storage"
 )
 
@@ -48,23 +50,33 @@ func export(_ context.Context, w io.Writer) error {
 	return err
 }
 
+// fakeStore has no data, so its schedule needs another Write function than Export.
+type fakeStore struct {
+	frontend.Store
+	members    []membership.Member
+	keys       func() int
+	catchUpErr error
+}
+
+func (f *fakeStore) CatchUp(context.Context) error { return f.catchUpErr }
+func (f *fakeStore) Summary() replica.Summary      { return replica.Summary{Keys: f.keys()} }
+func (f *fakeStore) Table() *membership.Table      { return &membership.Table{Members: f.members} }
+
+func storeOf(s *Schedule) *fakeStore { return s.Store.(*fakeStore) }
+
 // schedule returns a schedule for a store with one key, whose data is on another disk than dir.
 func schedule(dir string) *Schedule {
 	return &Schedule{
-		Dir:      dir,
-		Every:    time.Hour,
-		Keep:     2,
-		Secrets:  func() []secret.Secret { return nil },
-		Cluster:  0xabc,
-		Member:   3,
-		Replaces: func(uint64) bool { return false },
-		Position: func() (int, int) { return 0, 1 },
-		CatchUp:  func(context.Context) error { return nil },
-		Summary:  func() replica.Summary { return replica.Summary{Keys: 1} },
-		Write:    export,
-		Disk:     &fakeDisk{},
-		Limit:    func(f *os.File) io.Writer { return f },
-		Log:      zap.NewNop(),
+		Dir:     dir,
+		Every:   time.Hour,
+		Keep:    2,
+		Secrets: func() []secret.Secret { return nil },
+		Cluster: 0xabc,
+		Member:  3,
+		Store:   &fakeStore{members: []membership.Member{{ID: 3}}, keys: func() int { return 1 }},
+		Write:   export,
+		Disk:    &fakeDisk{},
+		Log:     zap.NewNop(),
 	}
 }
 
@@ -396,7 +408,7 @@ func TestEarlyBackup(t *testing.T) {
 		} {
 			s := schedule(dir)
 			s.Keep = 7
-			s.Summary = func() replica.Summary { return replica.Summary{Keys: step.keys} }
+			storeOf(s).keys = func() int { return step.keys }
 			s.Write = func(_ context.Context, w io.Writer) error {
 				lines := strings.Repeat(`{"key":"k","value":"v"}`+"\n", step.keys)
 				_, err := fmt.Fprintf(w, `%s{"end":true,"items":%d,"revision":7}`+"\n", lines, step.keys)
@@ -416,8 +428,8 @@ func TestEmptyStoreIsQuiet(t *testing.T) {
 		s := schedule(filepath.Join(parent, "backups"))
 		core, logs := observer.New(zap.DebugLevel)
 		s.Log = zap.New(core)
-		s.Summary = func() replica.Summary { return replica.Summary{} }
-		s.CatchUp = func(context.Context) error { return errors.New("no leader") }
+		storeOf(s).keys = func() int { return 0 }
+		storeOf(s).catchUpErr = errors.New("no leader")
 		go s.Run(t.Context())
 		time.Sleep(10 * time.Minute)
 		if got := list(t, parent); len(got) > 0 || logs.Len() > 0 {
@@ -430,7 +442,7 @@ func TestEmptyStoreIsQuiet(t *testing.T) {
 func TestBackupKeepsReserve(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := schedule(t.TempDir())
-		s.Limit = (&storage.Store{Dir: s.Dir, Reserve: 1 << 61}).KeepReserve
+		s.Disk = &storage.Store{Dir: s.Dir, Reserve: 1 << 61}
 		if got := run(t, s, time.Second); len(got) != 0 || s.Failures() != 1 {
 			t.Errorf("files: %q; %d failures", got, s.Failures())
 		}
@@ -454,8 +466,8 @@ func TestBackupsAreStaggered(t *testing.T) {
 			s := schedule(t.TempDir())
 			write(t, s.Dir, named(1, c.existing))
 			s.Every = c.every
-			s.Position = func() (int, int) { return 1, 3 }
-			s.Summary = func() replica.Summary { return replica.Summary{Keys: 1 + int(time.Since(began)/c.growsAt)} }
+			storeOf(s).members = []membership.Member{{ID: 1}, {ID: 3}, {ID: 4}}
+			storeOf(s).keys = func() int { return 1 + int(time.Since(began)/c.growsAt) }
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			var starts []time.Duration

@@ -69,7 +69,7 @@ func firstOfEachDay(files []file, now time.Time) (names []string) {
 // In Dir, which may be shared, these are the backups of this member and of those that it has replaced. In DefaultDir,
 // they are all backups: nobody else would delete those from before the member ID, the cluster ID or Dir changed.
 func (s *Schedule) deletable(ctx context.Context, inDir []file) ([]file, error) {
-	own := filter(inDir, func(f file) bool { return s.isOwn(f) || (s.isOfCluster(f) && s.Replaces(f.member)) })
+	own := filter(inDir, func(f file) bool { return s.isOwn(f) || (s.isOfCluster(f) && s.replaces(f.member)) })
 	if !s.ownsDefaultDir() {
 		return own, nil
 	}

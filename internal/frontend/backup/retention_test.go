@@ -92,7 +92,9 @@ func TestFormerBackups(t *testing.T) {
 			dirs := map[string]string{"default": t.TempDir(), "shared": t.TempDir()}
 			s := schedule(dirs[c.to])
 			s.DefaultDir = dirs["default"]
-			s.Replaces = func(uint64) bool { return c.replaced }
+			if c.replaced {
+				storeOf(s).members[0].Replaces = []uint64{2}
+			}
 			if !c.mount {
 				s.Disk = &fakeDisk{dirs: []string{dirs["default"]}}
 			}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"time"
 
@@ -20,6 +21,9 @@ import (
 type Disk interface {
 	// Contains reports whether a directory is on this file system, or would be if it were created.
 	Contains(dir string) bool
+	// KeepReserve returns a writer to f that fails before this file system is too full. It covers other file systems that
+	// share their free space with this one.
+	KeepReserve(f *os.File) io.Writer
 }
 
 var errNoRoom = fmt.Errorf("%w: a backup would take space that the log, snapshots and --disk-reserve need; "+
@@ -38,7 +42,7 @@ func (s *Schedule) Usage(ctx context.Context) space.Backups {
 		usage.Latest = files[i].Bytes
 	}
 	if s.writesToDataDisk() {
-		data := s.Summary()
+		data := s.Store.Summary()
 		usage.Next = space.BackupSize(data.Keys, data.Bytes)
 	}
 	if info, err := s.unfinished.Load().Stat(); err == nil { // an error means that no file is open

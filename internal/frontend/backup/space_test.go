@@ -19,6 +19,8 @@ type fakeDisk struct{ dirs []string }
 
 func (d *fakeDisk) Contains(dir string) bool { return slices.Contains(d.dirs, dir) }
 
+func (d *fakeDisk) KeepReserve(f *os.File) io.Writer { return f }
+
 const mib = 1 << 20
 
 // onDisk returns a schedule that writes to the default directory.
