@@ -10,6 +10,7 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,6 +37,8 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
@@ -814,4 +817,22 @@ func (n *testNode) withStatus(change func(*consensus.RaftStatus), f func()) {
 	change(&changed)
 	n.node.status.Store(changed)
 	f()
+}
+
+// httpAPI returns a function that sends a request to the member's HTTP API.
+func (n *testNode) httpAPI() func(method, path, body string) (status int, response string) {
+	reg := prometheus.NewRegistry()
+	metrics.Register(reg, n.store.Gauges)
+	who := &access.Access{Tokens: n.store, Log: n.c.logger}
+	limits := frontend.Limits{
+		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
+		MaxConns: 16, MaxExports: 4, MaxTxnBytes: config.MaxTxnBytes, Memory: access.NewMemory(16 << 20),
+	}
+	api := httpapi.New(n.store, n.store.routes(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
+	return func(method, path, body string) (int, string) {
+		w, r := httptest.NewRecorder(), httptest.NewRequest(method, path, strings.NewReader(body))
+		r.Header.Set("Accept", "application/json")
+		api.ServeHTTP(w, r)
+		return w.Code, w.Body.String()
+	}
 }

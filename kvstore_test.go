@@ -18,11 +18,14 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
@@ -335,6 +338,34 @@ func TestBackupIsUpToDate(t *testing.T) {
 		c.wait("a backup", func() bool { return f.export(c.ctx(), &b) == nil })
 		if !strings.Contains(b.String(), `"late"`) {
 			t.Errorf("the backup is %q", b.String())
+		}
+	})
+}
+
+// Members that share a directory start their backups at different times, and do not delete each other's files.
+func TestMembersShareBackupDirectory(t *testing.T) {
+	dir := t.TempDir()
+	share := func(cfg *config.Config) {
+		cfg.BackupDir = dir
+		cfg.BackupEvery = 3 * time.Second
+		cfg.BackupKeep = 1
+	}
+	withCluster(t, 3, share, func(t *testing.T, c *testCluster) {
+		c.leader().mustPut("k", "v")
+		ctx, cancel := context.WithTimeout(t.Context(), 2900*time.Millisecond)
+		defer cancel()
+		var running sync.WaitGroup
+		for _, n := range c.nodes {
+			s, err := backup.NewSchedule(&n.cfg, 1, n.store, n.disk, func() []secret.Secret { return nil }, zap.NewNop())
+			must(t, err)
+			running.Go(func() { s.Run(ctx) })
+		}
+		running.Wait()
+
+		all, err := backup.List(t.Context(), dir)
+		must(t, err)
+		if len(all) != 3 || all[0].Time.Equal(all[1].Time) || all[1].Time.Equal(all[2].Time) {
+			t.Errorf("the backups are %v, want three with different times", all)
 		}
 	})
 }
@@ -773,5 +804,217 @@ func TestTTLRestart(t *testing.T) {
 		must(t, w.watchKey(func() *testNode { return c.nodes[2] }))
 		w.check(t)
 		c.check()
+	})
+}
+
+// A renewal is sent to the leader like a read, and takes effect with the next tick. Unlike a read, its outcome is
+// unknown if there is no response.
+func TestRenewalInMemory(t *testing.T) {
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
+			t.Fatal(err)
+		}
+		data := func() *kv.State { return n.store.data.Clone() }
+		deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
+		c.wait("the lease to start", func() bool { return deadline() != 0 })
+		renew := &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
+		if _, err := n.store.Propose(c.ctx(), renew); err != nil { // the first renewal has a log entry
+			t.Fatal(err)
+		}
+		c.wait("the lease to start again", func() bool { return deadline() != 0 })
+		before := deadline()
+		if _, err := n.store.Propose(c.ctx(), renew); err != nil {
+			t.Fatal(err)
+		}
+		pending := data().Clock() + n.store.data.MaxClockAhead.Milliseconds() // the latest tick that may have been proposed
+		c.wait("the next tick", func() bool { return data().Clock() > pending })
+		if after := deadline(); after <= before {
+			t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)
+		}
+
+		defer n.hang()()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := n.store.Propose(ended, renew); !errors.Is(err, errs.CommitTimeout) {
+			t.Errorf("a renewal without a response: %v", err)
+		}
+	})
+}
+
+// Renewals wait together, both for the log and for the leader, and each gets its own result.
+func TestRenewalsInOneCall(t *testing.T) {
+	const leases = 50
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		n := c.follower()
+		for id := int64(1); id <= leases; id++ {
+			_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: id, TTL: time.Minute})
+			must(t, err)
+		}
+		c.wait("the leases to start", func() bool {
+			l, _ := n.store.data.Clone().Lease(leases)
+			return l.Deadline != 0
+		})
+
+		// The first renewal of each lease needs the log, and so does the renewal of a lease that does not exist.
+		for _, inLog := range []int{leases + 1, 1} {
+			var renewals []*frontend.Renewal
+			for id := int64(1); id <= leases+1; id++ {
+				renewals = append(renewals, &frontend.Renewal{Command: &kv.Command{Op: kv.OpKeepAlive, Lease: id}})
+			}
+			before := n.store.state.Applied.At()
+			proposed := counterValue(t, n.node.metrics.Proposals)
+			n.store.Renew(c.ctx(), renewals)
+
+			for i, r := range renewals[:leases] {
+				if r.Err != nil || r.Result.Lease == nil || r.Result.Lease.ID != int64(i+1) {
+					t.Fatalf("lease %d: %+v", i+1, r)
+				}
+			}
+			if missing := renewals[leases]; missing.Err != nil || missing.Result.Refused != kv.RefusedNoLease {
+				t.Errorf("a lease that does not exist: %+v", missing)
+			}
+			if got := counterValue(t, n.node.metrics.Proposals) - proposed; got != inLog {
+				t.Errorf("%d renewals were proposed, want %d", got, inLog)
+			}
+			if entries := n.store.state.Applied.At() - before; entries >= leases {
+				t.Errorf("%d renewals took %d log entries", leases, entries)
+			}
+		}
+	})
+}
+
+// Each lease of a batch is extended. Renew also waits for a renewal that turns out to need the log only after the
+// leader has responded.
+func TestBatchExtendsEachLease(t *testing.T) {
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		deadline := func(id int64) int64 {
+			l, _ := n.store.data.Clone().Lease(id)
+			return l.Deadline
+		}
+		var renewals []*frontend.Renewal
+		before := map[int64]int64{}
+		for id := int64(1); id <= 4; id++ {
+			for _, op := range []kv.Op{kv.OpGrant, kv.OpKeepAlive} { // the first renewal needs the log
+				_, err := n.store.Propose(c.ctx(), &kv.Command{Op: op, Lease: id, TTL: 10 * time.Minute})
+				must(t, err)
+				c.wait("the lease to start", func() bool { return deadline(id) != 0 })
+			}
+			before[id] = deadline(id)
+			renewals = append(renewals, &frontend.Renewal{Command: &kv.Command{Op: kv.OpKeepAlive, Lease: id}})
+		}
+
+		resume := n.hang()
+		var renewing sync.WaitGroup
+		renewing.Go(func() { n.store.Renew(c.ctx(), renewals) })
+		synctest.Wait()
+		late := renewals[3]
+		late.Command.TTL = time.Hour // it now differs from the lease's TTL, as if another client had changed that
+		resume()
+		renewing.Wait()
+		if late.Err != nil || late.Result.Lease == nil || late.Result.Lease.TTL != time.Hour {
+			t.Errorf("the renewal that needed the log: %+v", late)
+		}
+		for id, old := range before {
+			c.wait(fmt.Sprint("a later deadline for lease ", id), func() bool { return deadline(id) > old })
+		}
+	})
+}
+
+func counterValue(t *testing.T, counter prometheus.Counter) int {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(counter)
+	families, err := registry.Gather()
+	must(t, err)
+	return int(families[0].GetMetric()[0].GetCounter().GetValue())
+}
+
+// A page of leases starts at a given ID, and is limited by both the number of leases and their total number of keys.
+func TestLeasePages(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, nil).leader()
+		// A page has this number of leases if each has the maximum number of keys.
+		const full = replica.MaxListedKeys/replica.MaxLeaseKeys + 1
+		for id := int64(1); id <= full+1; id++ {
+			txn := &kv.Txn{}
+			for i := range replica.MaxLeaseKeys {
+				txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
+			}
+			for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
+				if _, err := n.store.Propose(t.Context(), c); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		for _, row := range []struct {
+			from         int64
+			limit, count int
+			more         bool
+		}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
+			page, more, err := n.store.Leases(t.Context(), row.from, row.limit, frontend.ReadOptions{})
+			if err != nil || len(page) != row.count || more != row.more {
+				t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
+			}
+			l := page[0]
+			if l.ID != row.from || len(l.Keys) != replica.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
+				t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
+			}
+		}
+	})
+}
+
+// All kinds of reads wait for raft, unless they may be stale.
+func TestReadsWaitForRaft(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, nil).leader()
+		n.mustPut("k", "v")
+		n.mustGet("k", "v")
+		defer n.hang()()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		for o, want := range map[frontend.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
+			got := map[string]error{}
+			_, _, got["Get"] = n.store.Get(ended, "k", o)
+			got["Read"] = n.store.Read(ended, o, false, func(*kv.View) error { return nil })
+			_, got["History"] = n.store.History(ended, o)
+			_, _, got["Leases"] = n.store.Leases(ended, 1, 1, o)
+			for method, err := range got {
+				if !errors.Is(err, want) {
+					t.Errorf("%s with %+v: %v, want %v", method, o, err, want)
+				}
+			}
+		}
+	})
+}
+
+// Whatever one member has acknowledged, the next request sees on another one. Members are changed by any member, too.
+func TestFourRequests(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.level()
+		for i, step := range []struct {
+			method, path, body string
+			status             int
+			contains           string
+		}{
+			{"GET", "/key", "", 404, "key_not_found"},
+			{"PUT", "/key", "hello", 204, ""},
+			{"GET", "/key", "", 200, "hello"},
+			{"PUT", "/key", strings.Repeat("x", 65), 413, "too_large"},
+			{"GET", "/" + strings.Repeat("k", 65), "", 414, "key_too_long"},
+			{"POST", "/4", "localhost", 400, "peer URL"},
+			{"POST", "/4", "http://127.0.0.1:1", 204, ""},
+			{"GET", "/key", "", 200, "hello"},
+			{"DELETE", "/key", "", 400, "not a member ID"},
+			{"POST", "/5", "http://127.0.0.1:1", 409, "member_exists"},
+			{"DELETE", "/4", "", 204, ""},
+			{"POST", "/4", "http://127.0.0.1:2", 409, "member_exists"}, // the ID of a removed member is never reused
+			{"POST", "/5", "http://127.0.0.1:1", 204, ""},              // but its URL is
+		} {
+			status, response := c.nodes[uint64(1+i%3)].httpAPI()(step.method, step.path, step.body)
+			if status != step.status || !strings.Contains(response, step.contains) {
+				t.Errorf("%s %s: %d %s, want %d and %q", step.method, step.path, status, response, step.status, step.contains)
+			}
+		}
 	})
 }

@@ -2,22 +2,35 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"sync"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"filippo.io/age"
+	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
+	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/secret"
+	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/replication/storage"
 )
+
+// This file tests how a server starts and stops its parts, and passes its settings to them.
 
 // startServer returns a started server without ports. The caller must run it.
 func startServer(t *testing.T, flags ...string) *server {
@@ -49,34 +62,6 @@ func (s *server) runFor(d time.Duration) error {
 }
 
 func (s *server) diskIsClosed() bool { return errors.Is(s.disk.DeleteOldFiles(), errs.Stopping) }
-
-// Members that share a directory start their backups at different times, and do not delete each other's files.
-func TestMembersShareBackupDirectory(t *testing.T) {
-	dir := t.TempDir()
-	share := func(cfg *config.Config) {
-		cfg.BackupDir = dir
-		cfg.BackupEvery = 3 * time.Second
-		cfg.BackupKeep = 1
-	}
-	withCluster(t, 3, share, func(t *testing.T, c *testCluster) {
-		c.leader().mustPut("k", "v")
-		ctx, cancel := context.WithTimeout(t.Context(), 2900*time.Millisecond)
-		defer cancel()
-		var running sync.WaitGroup
-		for _, n := range c.nodes {
-			s, err := backup.NewSchedule(&n.cfg, 1, n.store, n.disk, func() []secret.Secret { return nil }, zap.NewNop())
-			must(t, err)
-			running.Go(func() { s.Run(ctx) })
-		}
-		running.Wait()
-
-		all, err := backup.List(t.Context(), dir)
-		must(t, err)
-		if len(all) != 3 || all[0].Time.Equal(all[1].Time) || all[1].Time.Equal(all[2].Time) {
-			t.Errorf("the backups are %v, want three with different times", all)
-		}
-	})
-}
 
 // The disk is closed only after all goroutines have ended. One that hangs delays the exit, but does not prevent it.
 // A member that has retired then exits too, because its successor would run in the same process.
@@ -144,4 +129,280 @@ func TestDiskErrorWhileStopping(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The server passes the limits to its components, and runs their periodic tasks.
+func TestServerConnectsItsParts(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0",
+			"--listen-etcd=127.0.0.1:0", "--disk-reserve=130MiB", "--max-data-bytes=40MiB"}, nil)
+		must(t, err)
+		cfg.ApplyMemoryLimit(64 << 30)
+		s := newServer(cfg, zap.NewNop())
+		ctx, stop := context.WithCancel(t.Context())
+		must(t, s.start(ctx))
+		q := s.store.quota
+		if got := []int64{s.disk.Reserve, s.disk.MaxState, q.Memory.MaxHeap(), q.MaxData()}; q.DiskFree() == 0 ||
+			!slices.Equal(got, []int64{130 << 20, 48 << 30, 48 << 30, 40 << 20}) {
+			t.Errorf("the limits are %d, and %d bytes are free", got, q.DiskFree())
+		}
+		var drained []bool
+		for _, p := range s.ports {
+			drained = append(drained, p.clients)
+		}
+		s.dropPorts(t)
+		if !slices.Equal(drained, []bool{false, true, true}) {
+			t.Errorf("requests are completed at the ports for peers, HTTP and etcd's API: %v", drained)
+		}
+		ended := make(chan error)
+		go func() { ended <- s.run(ctx) }()
+		defer func() { stop(); must(t, <-ended) }()
+
+		q.SetDisk(0) // until the next check
+		time.Sleep(3 * time.Second)
+		level := s.node.Table().Members[0].Level
+		limited := s.store.data.History().Limits().Total == 50<<20
+		if q.DiskLow() || level != 1 || !limited {
+			t.Fatalf("disk low: %v; level %d; data and history are limited to 50 MiB: %v", q.DiskLow(), level, limited)
+		}
+		_, err = s.store.put(ctx, "k", []byte("v"))
+		must(t, err)
+		w, _, _, err := s.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
+		must(t, err)
+		defer w.Close()
+		synctest.Wait()
+		(&testNode{c: &testCluster{t: t}, store: s.store}).flip("k")
+		if time.Sleep(2 * time.Second); !w.IsDropped() {
+			t.Error("a watch continues although the data in memory is damaged")
+		}
+		s.drain()
+		stopping := func(c frontend.Check) bool { return errors.Is(c.Err, errs.Stopping) }
+		_, err = s.store.state.Watches.Add(watch.Filter{}, 9)
+		if err == nil || !slices.ContainsFunc(s.store.Checks(ctx), stopping) {
+			t.Errorf("a member that stops is still ready, or accepts watches: %v", err)
+		}
+	})
+}
+
+// These tests start a member as main does, and check that its limits for memory and disk take effect.
+
+// soleMember is a running server in virtual time, whose files share a simulated disk capacity.
+type soleMember struct {
+	*server
+	t        *testing.T
+	capacity atomic.Int64 // in bytes
+}
+
+func startSoleMember(t *testing.T, flags ...string) *soleMember {
+	m := &soleMember{server: startServer(t, flags...), t: t}
+	m.capacity.Store(1 << 30)
+	m.files = m.measure
+
+	ended := make(chan error)
+	go func() { ended <- m.run(t.Context()) }()
+	t.Cleanup(func() { must(t, <-ended) })
+	m.pass(6600 * time.Millisecond) // until the limits have settled, and no periodic task is due
+	return m
+}
+
+func (m *soleMember) measure() (space.Files, error) {
+	files, err := m.disk.Files()
+	files.Size = 1 << 30
+	files.Log = max(files.Log, 2*space.Segment) // even if the tests use small segments
+	files.Free = m.capacity.Load() - files.Log - files.Snapshot - files.NextSnapshot
+	for _, b := range m.backupFiles() {
+		files.Free -= b.Bytes
+	}
+	return files, err
+}
+
+// pass lets virtual time pass.
+func (m *soleMember) pass(d time.Duration) { <-time.After(d) }
+
+func (m *soleMember) backupFiles() []api.Backup {
+	all, err := backup.List(context.Background(), m.cfg.DefaultBackupDir())
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		m.t.Error(err)
+	}
+	return all
+}
+
+func (m *soleMember) status() api.Status { return m.store.Status(m.t.Context()) }
+
+// write spreads the given amount of random data, in MiB, over the given number of keys, and returns the first error.
+func (m *soleMember) write(mebibytes, keys int) error {
+	for i := range 2 * mebibytes {
+		value := make([]byte, 512<<10)
+		rand.Read(value)
+		if _, err := m.store.put(m.t.Context(), fmt.Sprint(i%keys), value); err != nil {
+			return err
+		}
+	}
+	m.pass(2 * time.Second)
+	return nil
+}
+
+func (m *soleMember) propose(c kv.Command) {
+	_, err := m.store.Propose(m.t.Context(), &c)
+	must(m.t, err)
+}
+
+// backupsAfter writes a key, and returns the backups in the default directory after some time.
+func (m *soleMember) backupsAfter(d time.Duration) []api.Backup {
+	m.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	m.pass(d)
+	return m.backupFiles()
+}
+
+// Each setting for memory, disk, history and backups has an effect that a member without the setting does not show.
+func TestSettingsTakeEffect(t *testing.T) {
+	t.Parallel()
+	key, err := age.GenerateX25519Identity()
+	must(t, err)
+	otherDir := t.TempDir()
+	writesSnapshot := func(m *soleMember) bool {
+		must(m.t, m.write(2, 1))
+		return m.status().SnapshotIndex > 1
+	}
+
+	settings := map[string]struct {
+		value     string
+		hasEffect func(*soleMember) bool
+	}{
+		"max-data-bytes":   {"1MiB", func(m *soleMember) bool { return errors.Is(m.write(3, 6), errs.MemoryLow) }},
+		"disk-reserve":     {"1GiB", func(m *soleMember) bool { return errors.Is(m.write(1, 1), errs.DiskLow) }},
+		"snapshot-bytes":   {"1MiB", writesSnapshot},
+		"snapshot-entries": {"3", writesSnapshot},
+		"catch-up-bytes": {"0", func(m *soleMember) bool {
+			must(m.t, m.write(1, 1))
+			var first uint64
+			must(m.t, m.node.runOnLoop(m.t.Context(), func() { first, _ = m.node.rules.MemLog().FirstIndex() }))
+			return first > 2
+		}},
+		"history-bytes": {"1MiB", func(m *soleMember) bool {
+			must(m.t, m.write(6, 1))
+			m.propose(kv.Command{Op: kv.OpCompact, Revision: m.status().Revision})
+			m.pass(2 * time.Second)
+			return m.status().CompactRevision > 1
+		}},
+		"backup-every": {"1s", func(m *soleMember) bool { return len(m.backupsAfter(6*time.Second)) > 4 }},
+		"backup-keep":  {"1", func(m *soleMember) bool { return len(m.backupsAfter(10*time.Second)) == 2 }}, // and the day's first
+		"backup-dir": {otherDir, func(m *soleMember) bool {
+			return len(m.backupsAfter(3*time.Second)) == 0 && strings.HasPrefix(m.status().Backups.Latest.Name, otherDir)
+		}},
+		"backup-recipient": {key.Recipient().String(), func(m *soleMember) bool {
+			content, err := os.ReadFile(m.backupsAfter(3 * time.Second)[0].Name)
+			must(m.t, err)
+			return strings.HasPrefix(string(content), "age-encryption")
+		}},
+	}
+
+	for name, setting := range settings {
+		for _, isSet := range []bool{false, true} {
+			flags := []string{"--backup-every=2s"}
+			if isSet {
+				flags = append(flags, "--"+name, setting.value)
+			}
+			t.Run(fmt.Sprint(name, " ", isSet), func(t *testing.T) {
+				virtual(t, func(t *testing.T) {
+					if got := setting.hasEffect(startSoleMember(t, flags...)); got != isSet {
+						t.Errorf("with %q, the effect of --%s is %v", flags, name, got)
+					}
+				})
+			})
+		}
+	}
+
+	help, err := os.ReadFile("docs/flags.gen.md")
+	must(t, err)
+	related := regexp.MustCompile(`--((?:backup|disk|history|snapshot|max-data|catch-up)-[a-z-]+)`)
+	for _, match := range related.FindAllStringSubmatch(string(help), -1) {
+		if _, ok := settings[match[1]]; !ok {
+			t.Errorf("the table has no row for %s", match[0])
+		}
+	}
+}
+
+// As other programs take more of the disk, a member gives up its older backups, then its oldest history, and then its
+// latest backup. It accepts writes throughout.
+func TestMemberMakesRoom(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		const reserve = space.Reserve(128 << 20)
+		m := startSoleMember(t, "--disk-reserve=128MiB", "--backup-every=10s")
+		must(t, m.write(12, 6))
+		leave := func(capacity int64) api.Status {
+			m.capacity.Store(capacity)
+			m.pass(10 * time.Second)
+			m.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+			return m.status()
+		}
+		m.pass(20 * time.Second)
+		st := leave(1 << 30)
+		if len(m.backupFiles()) != 3 || st.Backups.Shortened {
+			t.Fatalf("with enough space, the backups are %+v", m.backupFiles())
+		}
+
+		twoBackups := 2 * st.Backups.Latest.Bytes
+		st = leave(reserve.DiskFor(st.Sizes.DataBytes+st.History.Bytes+1<<20) + twoBackups)
+		if len(m.backupFiles()) != 1 || !st.Backups.Shortened || st.CompactRevision > 1 || st.History.ShortenedBy != "" {
+			t.Fatalf("only the older backups should be gone: %+v, %+v", m.backupFiles(), st)
+		}
+
+		st = leave(reserve.DiskFor(st.Sizes.DataBytes+6<<20) + twoBackups)
+		if len(m.backupFiles()) == 0 || st.History.Bytes > 6<<20 || st.History.ShortenedBy != api.DiskLow {
+			t.Fatalf("the history should be shorter: %+v, %+v", m.backupFiles(), st)
+		}
+
+		st = leave(int64(reserve) + 2*space.Segment + 1<<20)
+		if len(m.backupFiles()) != 0 || st.Backups.Latest.Name != "" || len(st.Problems) > 0 || st.History.Bytes < 1<<20 {
+			t.Fatalf("the latest backup should be gone: %+v, %+v", m.backupFiles(), st)
+		}
+	})
+}
+
+// If the data itself has filled the disk, deleting keys frees space: the history gives up the deleted values, and a new
+// snapshot replaces the large one, although the log has few new entries.
+func TestDeletesFreeDiskSpace(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		m := startSoleMember(t, "--disk-reserve=128MiB", "--backup-dir=off")
+		must(t, m.write(16, 32))
+		m.node.requestSnapshot()
+		m.capacity.Store(142<<20 + 2*space.Segment)
+		m.pass(10 * time.Second)
+		if err := m.write(1, 1); !errors.Is(err, errs.DiskLow) {
+			t.Fatalf("a write to the full disk returned %v", err)
+		}
+
+		m.propose(kv.Command{Op: kv.OpDeleteRange})
+		m.pass(10 * time.Second)
+		must(t, m.write(1, 1))
+	})
+}
+
+// A member with 80 MiB of memory has buffers of 5 MiB, and a limited number of watches.
+func TestLittleMemoryLimitsBuffers(t *testing.T) {
+	withCluster(t, 1, func(cfg *config.Config) { cfg.ApplyMemoryLimit(80 << 20) }, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		if n.node.received.Put(&raftpb.Message{Context: make([]byte, 5<<20)}) {
+			t.Error("a message of 5 MiB was queued")
+		}
+		for i := range 6 {
+			n.mustPut(fmt.Sprint(i), strings.Repeat("x", 1<<20))
+		}
+		w, _, _, err := n.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, false)
+		must(t, err)
+		synctest.Wait()
+		size := n.store.quota.Data()
+		_, err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpDeleteRange})
+		must(t, err)
+		if synctest.Wait(); !w.IsDropped() || size < 6<<20 {
+			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsDropped())
+		}
+		for range 16384 {
+			_, _, _, err = n.store.Subscribe(watch.Filter{}, false)
+		}
+		if !errors.Is(err, errs.TooManyWatches) {
+			t.Errorf("watch 16385: %v", err)
+		}
+	})
 }

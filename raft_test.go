@@ -6,18 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/config"
@@ -28,7 +24,7 @@ import (
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/messages"
-	"pontoon/internal/testing/rawhttp"
+	"pontoon/internal/testing/effort"
 )
 
 // Clients on all members propose the next write as soon as the previous one is committed, without blocking each
@@ -685,27 +681,89 @@ func TestRequestsWhileLoading(t *testing.T) {
 	})
 }
 
-// No port accepts requests from a web page that uses DNS rebinding or posts from another site. Members can use any
-// name.
-func TestPortsRejectWebPages(t *testing.T) {
-	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0",
-		"--listen-etcd=127.0.0.1:0", "--listen-health=127.0.0.1:0", "--listen-debug=127.0.0.1:0"}, nil)
-	must(t, err)
-	s := newServer(cfg, zap.NewNop())
-	must(t, s.start(t.Context()))
-	defer func() { must(t, s.stop(nil)) }()
-	for i, p := range s.ports {
-		for _, request := range []string{"GET /livez HTTP/1.1\r\nHost: evil.example", "PRI / HTTP/1.1\r\nHost: evil.example",
-			"POST /raft HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example"} {
-			c := rawhttp.Dial(t, p.listener.Addr().String())
-			if c.Send(request + "\r\n\r\n"); !slices.Contains([]int{403, 421}, c.Response("GET").Status) {
-				t.Errorf("port %d accepts %q", i, request)
-			}
+// memoryLog returns the first entry of the member's log in memory, and the size of all entries in bytes.
+func (n *testNode) memoryLog() (first uint64, held int64) {
+	n.c.t.Helper()
+	ctx, cancel := context.WithTimeout(n.c.ctx(), 10*time.Second)
+	defer cancel()
+	err := n.node.runOnLoop(ctx, func() {
+		first, _ = n.node.rules.MemLog().FirstIndex()
+		last, _ := n.node.rules.MemLog().LastIndex()
+		ents, _ := n.node.rules.MemLog().Entries(first, last+1, math.MaxUint64)
+		for _, e := range ents {
+			held += messages.EntryBytes(e)
 		}
+	})
+	if err != nil {
+		n.c.t.Fatal(err)
 	}
-	peer := rawhttp.Dial(t, s.peerListeners[0].Addr().String())
-	peer.Send("GET /pontoon/cluster HTTP/1.1\r\nHost: proxy.example\r\nSec-Pontoon-Peer: 1\r\n\r\n")
-	if r := peer.Response("GET"); r.Status != 200 {
-		t.Errorf("a member behind a proxy gets %+v", r)
-	}
+	return first, held
+}
+
+// Between two snapshots, the log in memory does not grow without limit. A follower that needs earlier entries gets a
+// snapshot that is written for it.
+func TestMemoryLogIsBounded(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) {
+			cfg.SnapshotEntries, cfg.SnapshotBytes, cfg.CatchUpBytes = 1<<40, 1<<40, 64<<10
+		})
+		l, f := c.leader(), c.follower()
+		c.isolate(f.id, true)
+		large := strings.Repeat("x", 100<<10)
+		for i := range 100 {
+			l.mustPut(fmt.Sprintf("k%d", i%10), large)
+		}
+		at := f.store.state.Applied.At()
+		c.wait("the leader to drop the entries that the follower lacks", func() bool {
+			first, _ := l.memoryLog()
+			return first > at+1
+		})
+		const limit = consensus.TrimEvery + 5*64<<10 + 1<<20 // between two checks, for a follower that lags, and one entry
+		for _, n := range c.nodes {                          // each member trims its log when it has time
+			c.wait("a short log", func() bool { _, held := n.memoryLog(); return held <= limit })
+		}
+		if got := l.node.status.Load().SnapshotIndex; got != 1 {
+			t.Fatalf("the leader wrote a snapshot at entry %d, although none was due", got)
+		}
+		c.isolate(f.id, false)
+		c.wait("the snapshot for the follower", func() bool { return f.node.status.Load().SnapshotIndex > 1 })
+		f.mustGet("k9", large)
+		l.mustPut("after", "1")
+		f.mustGet("after", "1")
+		c.check()
+		if files, err := f.disk.Snapshots(); err != nil || len(files) != 1 {
+			t.Errorf("the follower has the snapshots %v, %v; want only the one that its log starts with", files, err)
+		}
+	})
+}
+
+// For a connected follower that lags, the leader keeps up to four times more log in memory than usual, so that it
+// needs no snapshot.
+func TestMemoryLogWaitsForConnectedFollower(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) {
+			cfg.SnapshotEntries, cfg.SnapshotBytes, cfg.CatchUpBytes = 1<<40, 1<<40, 2<<20
+		})
+		l, f := c.leader(), c.follower()
+		// Only its appends are lost.
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgApp && m.GetTo() == f.id })
+		large := strings.Repeat("x", 100<<10)
+		for i := range 60 { // 6 MiB: the log is trimmed once, and is longer than CatchUpBytes
+			l.mustPut(fmt.Sprint("k", i%10), large)
+		}
+		c.wait("the log to be checked", func() bool {
+			var due bool
+			l.onLoop(func() { due = l.node.rules.MemLog().TrimDue(l.node.rules.Ticks()) })
+			return !due
+		})
+		if first, _ := l.memoryLog(); first > f.node.status.Load().Last+1 {
+			t.Errorf("the log starts at entry %d, but a connected follower has only entry %d", first, f.node.status.Load().Last)
+		}
+		c.net.Drop(nil)
+		f.mustGet("k9", large)
+		if got := f.node.status.Load().SnapshotIndex; got != 1 {
+			t.Errorf("the follower got a snapshot of entry %d", got)
+		}
+		c.check()
+	})
 }

@@ -3,37 +3,636 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"math"
 	"net/http"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/internal/replication/consistency"
-
-	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
-
-	"pontoon/internal/base/membership"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
+	"pontoon/internal/testing/disktest"
+	"pontoon/internal/testing/effort"
 )
+
+// This file tests how a member gets its data back: from its own snapshot and log, or from the leader's snapshot.
+
+func TestSnapshotAndRestart(t *testing.T) {
+	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		binary := "\x00\xff\xfe/\xc3\xa9"
+		n.mustPut(binary, binary)
+		n.fill("k", many())
+		c.wait("a snapshot", func() bool { return n.node.status.Load().SnapshotIndex > 100 })
+		c.stop(1)
+		n = c.start(1)
+		n.mustGet(binary, binary)
+		if n.keys() != many()+1 {
+			t.Fatalf("%d keys after the restart, want %d", n.keys(), many()+1)
+		}
+		c.check()
+	})
+}
+
+// Members can be restarted while clients write and snapshots are written.
+func TestRestartsDuringWrites(t *testing.T) {
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		c.leader()
+		done, writer := make(chan struct{}), c.nodes[1]
+		go func() {
+			defer close(done)
+			writer.fill("k", many())
+		}()
+		victim := c.nodes[3]
+		for range 3 {
+			select {
+			case <-victim.store.state.Applied.Wait(victim.store.state.Applied.At() + 100):
+			case <-done: // the restarts took longer than the writes
+			}
+			must(t, c.stop(3))
+			victim = c.start(3)
+		}
+		<-done
+		c.check()
+		if got := c.nodes[3].keys(); got != many()+1 {
+			t.Fatalf("%d keys on the restarted member, want %d", got, many()+1)
+		}
+	})
+}
+
+// Each snapshot contains the data at one log entry, although clients write meanwhile.
+func TestSnapshotsAreConsistent(t *testing.T) {
+	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.fill("k", 2*many())
+		c.wait("snapshots", func() bool { return n.node.status.Load().SnapshotIndex > 200 })
+		files, err := n.disk.Snapshots()
+		if err != nil || len(files) == 0 {
+			t.Fatal(files, err)
+		}
+		for _, i := range files {
+			h, state, err := n.disk.ReadSnapshot(i)
+			if errors.Is(err, os.ErrNotExist) {
+				continue // purged meanwhile
+			}
+			if err != nil || h.Index != i || state.Applied() != i {
+				t.Fatalf("snapshot %d: header %d, state %d, %v", i, h.Index, state.Applied(), err)
+			}
+			if err := state.Check(); err != nil {
+				t.Fatalf("snapshot %d: %v", i, err)
+			}
+		}
+	})
+}
+
+// A member can start from a snapshot if there are no log entries after it (etcd#7098).
+func TestServesAfterStartFromSnapshot(t *testing.T) {
+	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "v")
+		before := n.node.status.Load().SnapshotIndex
+		n.node.requestSnapshot()
+		c.wait("the snapshot", func() bool { return n.node.status.Load().SnapshotIndex > before })
+		c.stop(1)
+		n = c.start(1)
+		if at := n.store.state.Applied.At(); at < 2 {
+			t.Fatalf("starts at entry %d", at)
+		}
+		n.mustPut("k", "w")
+		n.mustGet("k", "w")
+	})
+}
+
+// The log that a member loads starts after its snapshot (etcd#7056).
+func TestLogStartsAfterSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disktest.SmallSegments(t, 16<<10)
+		c := newCluster(t, 1, small)
+		c.leader().fill("k", many())
+		c.stop(1)
+		r := loadDisk(t, 1, c.config(1).DataDir)
+		if r.Snap.Index < 100 || r.State.Applied() != r.Snap.Index {
+			t.Fatalf("snapshot %d, state %d", r.Snap.Index, r.State.Applied())
+		}
+		if len(r.Entries) > 0 && r.Entries[0].GetIndex() != r.Snap.Index+1 {
+			t.Fatalf("the log begins with entry %d", r.Entries[0].GetIndex())
+		}
+		for range 3 {
+			c.start(1)
+			c.leader().mustHaveMany()
+			c.stop(1)
+		}
+	})
+}
+
+// A member keeps one snapshot and the log after it.
+func TestPurge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disktest.SmallSegments(t, 16<<10)
+		c := newCluster(t, 1, small)
+		n := c.leader()
+		n.fill("k", 2*many())
+		n.mustPut("last", "x")
+		want := n.stateHash()
+		var files []uint64
+		c.wait("one snapshot, and only one segment that starts before it", func() bool {
+			var err error
+			if files, err = n.disk.Snapshots(); err != nil || len(files) != 1 || files[0] < 100 {
+				return false
+			}
+			before := 0
+			for _, s := range disktest.Segments(t, n.cfg.DataDir) {
+				var seq, first uint64
+				if _, err := fmt.Sscanf(filepath.Base(s), "%016x-%016x.wal", &seq, &first); err != nil {
+					t.Fatal(err)
+				}
+				if first < files[0] {
+					before++
+				}
+			}
+			return before == 1
+		})
+		c.stop(1)
+		n = c.start(1)
+		c.leader().mustGet("last", "x")
+		if got := n.stateHash(); got != want {
+			t.Error("loading the snapshot yields different data")
+		}
+	})
+}
+
+// The previous snapshot is deleted within two seconds, even if no client writes after the new one.
+func TestIdleClusterPurges(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.TickInterval = config.Default().TickInterval })
+		c.leader().mustPut("k", "first")
+		c.waitForCheckpoint()
+		c.leader().mustPut("k", "v")
+		begin := time.Now()
+		for _, n := range c.nodes {
+			n.mustGet("k", "v")
+			n.node.requestSnapshot()
+		}
+		for _, n := range c.nodes {
+			c.wait("only the new snapshot", func() bool {
+				files, err := n.disk.Snapshots()
+				return err == nil && len(files) == 1 && files[0] > 1
+			})
+		}
+		if took := time.Since(begin); took > 2*time.Second {
+			t.Errorf("deleted after %v", took)
+		}
+	})
+}
+
+func TestFailedSnapshotStopsMember(t *testing.T) {
+	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "v")
+		must(t, os.Rename(n.disk.SnapshotDir(), n.disk.SnapshotDir()+".away"))
+		must(t, os.WriteFile(n.disk.SnapshotDir(), []byte("not a directory"), 0o600))
+		for i := 0; ; i++ {
+			if _, err := n.store.put(c.ctx(), fmt.Sprint(i), []byte("v")); err != nil {
+				break
+			}
+			if i > 5000 {
+				t.Fatal("the member did not write a snapshot")
+			}
+		}
+		n.ends()
+		if err := c.stop(1); !errors.Is(err, storage.ErrDisk) || !strings.Contains(err.Error(), "write snapshot") {
+			t.Fatalf("ended with %v", err)
+		}
+		dir := n.disk.SnapshotDir()
+		must(t, errors.Join(os.Remove(dir), os.Rename(dir+".away", dir)))
+		c.start(1)
+		c.leader().mustGet("k", "v")
+	})
+}
+
+// A copy of the data directory is what a crash of the process leaves. Each copy that is taken during writes and
+// snapshots can be loaded, and has the writes that were acknowledged before.
+func TestCrashDuringWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disktest.SmallSegments(t, 32<<10)
+		c := newCluster(t, 1, small)
+		c.leader()
+		c.stop(1)
+		var acked atomic.Int64
+		images := map[string]int64{} // path → last acknowledged write
+		saves, from, to := 0, os.DirFS(c.config(1).DataDir), t.TempDir()
+		n := c.startWith(1, onWrite(func(_ cluster.Write, write func() error) error {
+			if saves++; saves%40 == 0 {
+				before, image := acked.Load(), filepath.Join(to, fmt.Sprint(saves))
+				if err := os.CopyFS(image, from); err == nil { // it fails if a file is deleted meanwhile
+					images[image] = before
+				}
+			}
+			return write()
+		}))
+		c.leader()
+		for i := range effort.Pick[int64](240, 500) {
+			n.mustPut(fmt.Sprintf("k%06d", i), strings.Repeat("x", 300))
+			acked.Store(i)
+		}
+		c.stop(1)
+		if len(images) < 5 {
+			t.Fatalf("only %d copies", len(images))
+		}
+		for dir, before := range images {
+			r := loadDisk(t, 1, dir)
+			for _, e := range r.Entries {
+				if e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 {
+					disktest.Apply(t, r.State, e)
+				}
+			}
+			if _, ok := r.State.Get(fmt.Sprintf("k%06d", before)); !ok {
+				t.Errorf("write %d was acknowledged, but is not in the copy", before)
+			}
+		}
+	})
+}
+
+// A follower that lacks entries which the leader has compacted gets a snapshot. If the snapshot is lost, the leader
+// sends another one: raft sends nothing else until it learns about the loss.
+func TestFollowerCatchesUpBySnapshot(t *testing.T) {
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		c.isolate(f.id, true)
+		l.fill("k", many())
+		l.waitForCompaction(f.store.state.Applied.At())
+		var sent atomic.Int64
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgSnap && sent.Add(1) == 1 })
+		c.isolate(f.id, false)
+		<-f.store.state.Applied.Wait(l.store.state.Applied.At())
+		c.check()
+		if n := sent.Load(); n < 2 {
+			t.Errorf("%d snapshots were sent, want 2 or more", n)
+		}
+		if f.keys() != many()+1 {
+			t.Fatalf("%d keys, want %d", f.keys(), many()+1)
+		}
+		// After a restart, the member starts from that snapshot.
+		c.stop(f.id)
+		f = c.start(f.id)
+		f.mustHaveMany()
+	})
+}
+
+// A follower can catch up while the leader compacts its log constantly. This caused a panic with ErrCompacted.
+func TestFollowerFarBehindWhileLeaderCompacts(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.SnapshotEntries, cfg.CatchUpBytes = 5, 0 })
+		l, f := c.leader(), c.follower()
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			l.fill("k", many())
+		}()
+		for cut := true; ; cut = !cut {
+			c.isolate(f.id, cut)
+			at := l.store.state.Applied.At()
+			select {
+			case <-l.store.state.Applied.Wait(at + 20):
+				continue
+			case <-done:
+			}
+			break
+		}
+		c.isolate(f.id, false)
+		c.check()
+		if got := f.keys(); got != many()+1 {
+			t.Fatalf("%d keys, want %d", got, many()+1)
+		}
+	})
+}
+
+// If the disk damages a snapshot that a follower needs, the leader writes a new one, even if there are no new
+// entries, so that both snapshots have the same index.
+func TestDamagedSnapshotIsReplaced(t *testing.T) {
+	t.Parallel()
+	for name, harm := range map[string]func(t *testing.T, path string){
+		"flipped": func(t *testing.T, path string) {
+			disktest.Rewrite(t, path, func(b []byte) []byte { b[len(b)*2/3] ^= 1; return b })
+		},
+		"cut": func(t *testing.T, path string) {
+			disktest.Rewrite(t, path, func(b []byte) []byte { return b[:len(b)/2] })
+		},
+		"gone": func(t *testing.T, path string) {
+			must(t, os.Remove(path))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				c := newCluster(t, 3, func(cfg *config.Config) {
+					cfg.SnapshotEntries, cfg.CatchUpBytes = 1<<40, 1<<10
+				})
+				l, f := c.leader(), c.follower()
+				c.check()
+				c.isolate(f.id, true)
+				l.fill("k", 300)
+				at := l.store.state.Applied.At()
+				l.node.requestSnapshot()
+				c.wait("a snapshot of the last entry", func() bool { return l.node.status.Load().SnapshotIndex >= at })
+				index := l.node.status.Load().SnapshotIndex
+				l.onLoop(func() {
+					if err := l.node.rules.MemLog().Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
+						t.Error(err)
+					}
+				})
+				harm(t, l.disk.SnapshotPath(index))
+				c.isolate(f.id, false)
+				c.wait("the follower", func() bool { return f.store.state.Applied.At() >= at })
+				if _, err := l.disk.VerifySnapshot(l.node.status.Load().SnapshotIndex); err != nil {
+					t.Errorf("the newest snapshot: %v", err)
+				}
+				c.check()
+				c.stop(l.id) // it can start from the new snapshot
+				c.start(l.id)
+				c.check()
+			})
+		})
+	}
+}
+
+// A snapshot must match its message and this cluster. Nothing remains of a rejected one.
+func TestRejectedSnapshots(t *testing.T) {
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "v") // so that the leader's first entry is committed
+		const at = 1 << 40
+		table, term := n.node.Table(), n.node.status.Load().Term
+		file := func(index uint64, members *membership.Table) io.Reader {
+			state := kv.NewState()
+			state.SetApplied(index)
+			header, err := json.Marshal(storage.SnapshotHeader{Index: index, Term: term, Members: members})
+			must(t, err)
+			var b bytes.Buffer
+			must(t, kv.WriteSnapshot(&b, header, state))
+			return &b
+		}
+		meta := &raftpb.SnapshotMetadata{Index: new(uint64(at)), Term: new(term), ConfState: membership.ConfState(table)}
+		good := &raftpb.Snapshot{Metadata: meta}
+		foreign := *table
+		foreign.ClusterID++
+		for name, x := range map[string]struct {
+			message *raftpb.Snapshot
+			file    io.Reader
+		}{
+			"no snapshot in the message": {nil, file(at, table)},
+			"no metadata in the message": {&raftpb.Snapshot{}, file(at, table)},
+			"garbage":                    {good, strings.NewReader("garbage")},
+			"another index":              {good, file(at+1, table)},
+			"another cluster":            {good, file(at, &foreign)},
+		} {
+			n.checkUnchanged(t, func() {
+				m := &raftpb.Message{Type: raftpb.MsgSnap.Enum(), From: new(uint64(2)), To: new(n.id), Term: new(term)}
+				m.Snapshot = x.message
+				if err := n.node.ReceiveSnapshot(c.ctx(), m, x.file); err == nil {
+					t.Errorf("%s: accepted", name)
+				}
+			})
+			if left, err := os.ReadDir(n.disk.SnapshotDir()); err != nil || len(left) != 1 {
+				t.Errorf("%s: left %v, %v", name, left, err)
+			}
+		}
+	})
+}
+
+// A leader that is cut off collects entries that are never committed. The others continue, compact their log, and
+// send it a snapshot. After a restart, it must not have the old entries.
+func TestOldLeaderInstallsSnapshot(t *testing.T) {
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		var old *testNode
+		c.wait("a leader", func() (leads bool) {
+			old = c.leader()
+			old.mustPut("k", "v")
+			old.onLoop(func() {
+				if leads = old.node.raw.BasicStatus().RaftState == raft.StateLeader; !leads {
+					return
+				}
+				c.isolate(old.id, true)
+				for i := range 150 {
+					if err := old.node.raw.Propose(testBatch("lost", fmt.Sprint(i))); err != nil {
+						t.Errorf("entry %d: %v", i, err)
+					}
+				}
+				old.node.tasks.Wake()
+			})
+			return leads
+		})
+		var next *testNode
+		c.wait("another leader", func() bool {
+			for _, n := range c.nodes {
+				if l := c.nodes[n.store.Leader()]; n != old && l != nil && l != old {
+					next = l
+				}
+			}
+			return next != nil
+		})
+		for i := range 60 {
+			next.mustPut(fmt.Sprint("k", i), strings.Repeat("x", 200))
+		}
+		for _, n := range c.nodes { // any of them may become the leader
+			if n != old {
+				n.waitForCompaction(9)
+			}
+		}
+		ours, theirs := uint64(0), next.node.status.Load().Last
+		old.onLoop(func() { ours = old.node.status.Load().Last })
+		if ours <= theirs {
+			t.Fatalf("the old leader has %d entries, and the others %d; the test needs more on the old leader", ours, theirs)
+		}
+		// The old leader gets the snapshot, but no entry after it. It rejects earlier ones, which shows a new leader that it
+		// needs a snapshot.
+		sent := false
+		c.net.Drop(func(m *raftpb.Message) bool {
+			sent = sent || m.GetType() == raftpb.MsgSnap && m.GetTo() == old.id
+			return sent && m.GetType() == raftpb.MsgApp && m.GetTo() == old.id && len(m.GetEntries()) > 0
+		})
+		c.isolate(old.id, false)
+		c.wait("the snapshot", func() bool { return old.node.status.Load().SnapshotIndex > 10 })
+		c.stop(old.id)
+		r := loadDisk(t, old.id, old.cfg.DataDir)
+		if n := len(r.Entries); n > 0 {
+			t.Errorf("after snapshot %d of term %d, there are %d entries, the first of term %d",
+				r.Snap.Index, r.Snap.Term, n, r.Entries[0].GetTerm())
+		}
+		c.net.Drop(nil)
+		c.start(old.id)
+		c.check()
+	})
+}
+
+// A member can start after a crash right before or after it installed a snapshot: the hard state never refers to a
+// snapshot that the log does not have (etcd#10219, #13929).
+func TestCrashWhileInstalling(t *testing.T) {
+	t.Parallel()
+	for _, late := range []bool{false, true} {
+		t.Run(fmt.Sprintf("late=%v", late), func(t *testing.T) {
+			withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+				l, f := c.leader(), c.follower()
+				l.mustPut("k", "v")
+				c.stop(f.id)
+				f = c.startWith(f.id, onWrite(func(w cluster.Write, write func() error) error {
+					if w != cluster.Install {
+						return write()
+					}
+					if late {
+						return errors.Join(write(), errInjected)
+					}
+					return errInjected
+				}))
+				c.leader()
+				c.isolate(f.id, true)
+				l.fill("k", many())
+				l.waitForCompaction(f.store.state.Applied.At())
+				c.isolate(f.id, false)
+				f.ends()
+				if err := c.stop(f.id); !errors.Is(err, storage.ErrDisk) {
+					t.Fatalf("ended with %v", err)
+				}
+				f = c.start(f.id)
+				c.leader()
+				f.mustHaveMany()
+				c.check()
+			})
+		})
+	}
+}
+
+// Members save what they promise before they send the promise, during elections, transfers, appends, and snapshots.
+// See cluster.Recorder.
+func TestPromisesAreSavedFirst(t *testing.T) {
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		recs := map[uint64]*cluster.Recorder{}
+		for id := range uint64(3) {
+			id++
+			c.stop(id)
+			c.startWith(id, func(d *storage.Store, r *storage.Loaded) diskStore {
+				recs[id] = cluster.NewRecorder(t, id, d, r)
+				return recs[id]
+			})
+		}
+		c.net.Drop(func(m *raftpb.Message) bool {
+			if r := recs[m.GetFrom()]; r != nil { // otherwise the message only asks for a connection
+				r.CheckMessage(m)
+			}
+			return false
+		})
+		c.leader()
+		for round := range effort.Pick(2, 3) {
+			l, f := c.leader(), c.follower()
+			c.isolate(f.id, true)
+			l.fill(fmt.Sprint(round, "-"), many())
+			l.waitForCompaction(f.store.state.Applied.At())
+			c.isolate(f.id, false)
+			<-f.store.state.Applied.Wait(l.store.state.Applied.At())
+			c.transferTo(f.id)
+		}
+		c.check()
+		var sum cluster.Counts
+		for _, r := range recs {
+			n := r.Counts()
+			sum.Installs += n.Installs
+			sum.Releases += n.Releases
+			sum.Promises += n.Promises
+		}
+		if sum.Installs == 0 || sum.Releases == 0 || sum.Promises < 10 {
+			t.Fatalf("there was too little to check: %+v", sum)
+		}
+	})
+}
+
+// largeValue returns a different value for each key. 200 of them exceed both a transaction and the recent history.
+func largeValue(key string) string { return fmt.Sprintf("%*s", 64<<10, key) }
+
+// A delete that is larger than the recent history can be undone after all members have restarted from a snapshot, and
+// another one has become the leader.
+func TestUndoAfterRestart(t *testing.T) {
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		const keys = 200
+		first := c.leader()
+		for i := range keys {
+			key := fmt.Sprintf("app/%03d", i)
+			first.mustPut(key, largeValue(key))
+		}
+		mistake := kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("app/"), Wall: time.Now().UnixMilli()}
+		deleted, err := first.store.Propose(c.ctx(), &mistake)
+		must(t, err)
+		index := first.store.state.Applied.At()
+		_, err = first.store.Propose(c.ctx(), &kv.Command{Op: kv.OpCompact, Revision: deleted.Revision})
+		must(t, err)
+
+		c.wait("snapshots after the delete", func() bool {
+			first.fill("other/", 20)
+			return snapshotsInclude(c, index)
+		})
+		for id := uint64(1); id <= 3; id++ {
+			must(t, c.stop(id))
+			if loaded := loadDisk(t, id, c.config(id).DataDir); loaded.Snap.Index < index {
+				t.Fatalf("member %d would replay the delete from its log", id)
+			}
+		}
+		for id := uint64(1); id <= 3; id++ {
+			if id != first.id {
+				c.start(id)
+			}
+		}
+		c.leader()
+		c.start(first.id)
+		c.level()
+
+		// One member makes the plan, and another one applies it.
+		var plan api.Plan
+		status, body := c.leader().httpAPI()("GET", "/v1/undo?prefix=app/", "")
+		must(t, json.Unmarshal([]byte(body), &plan))
+		if status != http.StatusOK || plan.Create.Count != keys || !plan.NotAtomic || plan.Revision != deleted.Revision-1 {
+			t.Fatalf("plan: %d %.500s", status, body)
+		}
+		target := fmt.Sprintf("/v1/undo?change=%s&base=%d", plan.Change.Change(), plan.Base)
+		if status, body := c.follower().httpAPI()("POST", target, ""); status != http.StatusOK {
+			t.Fatalf("undo: %d %s", status, body)
+		}
+		for i := range keys {
+			key := fmt.Sprintf("app/%03d", i)
+			c.nodes[first.id].mustGet(key, largeValue(key))
+		}
+		c.check()
+	})
+}
+
+// snapshotsInclude reports whether the snapshots of all members include a log entry.
+func snapshotsInclude(c *testCluster, index uint64) bool {
+	for _, n := range c.nodes {
+		if files, err := n.disk.Snapshots(); err != nil || files[0] < index { // a start uses the oldest one
+			return false
+		}
+	}
+	return true
+}
+
+// These tests are about restarts, and disks that fail or were rolled back.
 
 // A member without data must not report that a key does not exist, not even to stale reads.
 func TestNoReadsWithoutData(t *testing.T) {
@@ -478,262 +1077,4 @@ func TestFailingDiskOfOneMember(t *testing.T) {
 			}
 		}
 	})
-}
-
-// The remaining tests are about members that keep their data, but cannot serve clients for a while.
-
-// monitor runs the monitors of package status on all members, until the test ends.
-func (c *testCluster) monitor() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var all sync.WaitGroup
-	c.t.Cleanup(func() { cancel(); all.Wait() })
-	nodes := maps.Clone(c.nodes)
-	for _, n := range nodes {
-		n.store.quota.SetDisk(1 << 40)
-		n.store.Connect(func(ctx context.Context, id types.ID, _ string, status any) error {
-			*status.(*api.Status) = nodes[uint64(id)].store.Status(ctx)
-			return nil
-		})
-		all.Go(func() { n.store.MonitorVoters(ctx) })
-		all.Go(func() { n.store.MonitorAvailability(ctx) })
-	}
-}
-
-// wantVerdict waits until the member is unavailable for this reason, or available if it is nil. The health checks must
-// agree.
-func (n *testNode) wantVerdict(want error, within time.Duration) {
-	n.c.t.Helper()
-	timeout := time.After(within)
-	for changed, why := n.store.Unavailable(); why != want; changed, why = n.store.Unavailable() {
-		select {
-		case <-changed:
-		case <-timeout:
-			n.c.t.Fatalf("after %v, member %d is unavailable with %v, want %v", within, n.id, why, want)
-		}
-	}
-	start := time.Now()
-	code, report := frontend.ReportChecks(n.store.Checks(n.c.ctx()), false)
-	if (code == http.StatusOK) != (want == nil) || time.Since(start) > time.Second || n.store.Gauges().Unavailable != (want != nil) {
-		n.c.t.Fatalf("the health checks of member %d returned %d after %v: %s", n.id, code, time.Since(start), report)
-	}
-}
-
-// wantStillAvailable fails if any member becomes unavailable in the next ten seconds.
-func (c *testCluster) wantStillAvailable() {
-	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
-	defer cancel()
-	var all sync.WaitGroup
-	for id, n := range c.nodes {
-		all.Go(func() {
-			if why := n.awaitUnavailable(ctx); why != nil {
-				c.t.Errorf("member %d has become unavailable: %v", id, why)
-			}
-		})
-	}
-	all.Wait()
-}
-
-// awaitUnavailable returns why the member has become unavailable, or nil if ctx ends first.
-func (n *testNode) awaitUnavailable(ctx context.Context) error {
-	for {
-		changed, why := n.store.Unavailable()
-		if why != nil || ctx.Err() != nil {
-			return why
-		}
-		select {
-		case <-changed: // also closed by other changes, such as a pause of the lease clock
-		case <-ctx.Done():
-		}
-	}
-}
-
-// defaultTick makes seconds of virtual time cheap.
-func defaultTick(cfg *config.Config) { cfg.TickInterval = 100 * time.Millisecond }
-
-func TestOutdatedMemberIsUnavailable(t *testing.T) {
-	for name, tt := range map[string]struct {
-		start func(*testNode) (end func())
-		want  error
-	}{
-		"cut off": {func(n *testNode) func() {
-			n.c.isolate(n.id, true)
-			return func() { n.c.isolate(n.id, false) }
-		}, errs.NoLeader},
-		"hanging": {(*testNode).hang, errs.Outdated},
-	} {
-		for role, pick := range map[string]func(*testCluster) *testNode{
-			"leader": (*testCluster).leader, "follower": (*testCluster).follower,
-		} {
-			t.Run(name+" "+role, func(t *testing.T) {
-				withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
-					c.level()
-					c.monitor()
-					n := pick(c)
-					n.wantVerdict(nil, 0)
-					end := sync.OnceFunc(tt.start(n))
-					defer end()
-					testUnavailable(n, tt.want)
-					end()
-					n.wantVerdict(nil, 2*time.Second)
-					n.mustGet("k", "new")
-				})
-			})
-		}
-	}
-}
-
-// testUnavailable checks a member that has just lost contact with the others.
-func testUnavailable(n *testNode, want error) {
-	t, c, start := n.c.t, n.c, time.Now()
-	waiting := make(chan error, 2)
-	go func() { _, err := n.store.put(c.ctx(), "other", nil); waiting <- err }()
-	go func() { waiting <- n.store.Sync(c.ctx(), frontend.ReadOptions{}) }()
-	n.wantVerdict(want, 3100*time.Millisecond)
-	if first, second := <-waiting, <-waiting; first == nil || second == nil {
-		t.Error("a request has succeeded")
-	}
-	_, err := n.store.put(c.ctx(), "k", nil)
-	for _, err := range []error{err, n.store.Sync(c.ctx(), frontend.ReadOptions{}), n.store.RemoveMember(c.ctx(), 9, false)} {
-		if !errors.Is(err, want) || errs.Find(err).Outcome != api.OutcomeNotApplied {
-			t.Errorf("a new request returned %v, want %v", err, want)
-		}
-	}
-	if took := time.Since(start); took > 3100*time.Millisecond {
-		t.Errorf("requests have waited for %v", took)
-	}
-	if e, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || string(e.Value) != "v" {
-		t.Errorf("a stale read returned %q, %v", e.Value, err)
-	}
-	other := c.nodes[n.id%3+1]
-	other.mustPut("k", "new")
-	other.wantVerdict(nil, 0)
-}
-
-// A member that hears from the leader, but does not receive its entries, has outdated data too.
-func TestMemberWithoutEntriesIsUnavailable(t *testing.T) {
-	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
-		c.level()
-		c.monitor()
-		n := c.follower()
-		n.onLoop(func() {
-			n.node.admit = func(m *raftpb.Message) {
-				if m.GetType() != raftpb.MsgApp {
-					n.node.rules.Step(m)
-				}
-			}
-		})
-		c.leader().mustPut("k", "new")
-		n.wantVerdict(errs.Outdated, 3100*time.Millisecond)
-	})
-}
-
-// Neither an election nor a command that keeps all members busy is a reason to send clients away.
-func TestBusyMembersStayAvailable(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		c := makeCluster(t, defaultTick)
-		c.tamper = func(_ uint64, e *raftpb.Entry) *raftpb.Entry {
-			if bytes.Contains(e.Data, []byte("slow")) {
-				time.Sleep(8 * time.Second)
-			}
-			return e
-		}
-		c.startAll(3)
-		c.level()
-		c.monitor()
-		n, written := c.follower(), make(chan error, 1)
-		go func() { written <- n.write("slow", nil) }()
-		c.wantStillAvailable()
-		must(t, <-written)
-		time.AfterFunc(1500*time.Millisecond, c.leader().hang())
-		c.wantStillAvailable()
-	})
-}
-
-// A member that is out of space sends its clients away only while the others have space.
-func TestFullMemberIsUnavailable(t *testing.T) {
-	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
-		c.level()
-		c.monitor()
-		n, leader := c.follower(), c.leader()
-		lease, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: 20 * time.Second})
-		must(t, err)
-		renew := &kv.Command{Op: kv.OpKeepAlive, Lease: lease.Lease.ID}
-		want := func(n *testNode, put, read error) {
-			t.Helper()
-			_, err := n.store.put(c.ctx(), "k", nil)
-			if got := n.store.Sync(c.ctx(), frontend.ReadOptions{}); !errors.Is(err, put) || !errors.Is(got, read) {
-				t.Errorf("member %d: put: %v, want %v; read: %v, want %v", n.id, err, put, got, read)
-			}
-			if r, err := n.store.Propose(c.ctx(), renew); err != nil || r.Refused != kv.NotRefused {
-				t.Errorf("member %d: renewal: %v, %v", n.id, r.Refused, err)
-			}
-			if n.store.Full() != (put == errs.DiskLow) {
-				t.Errorf("member %d: wrong alarm", n.id)
-			}
-		}
-		n.store.quota.SetDisk(0)
-		n.wantVerdict(errs.MemberFull, 3*time.Second)
-		want(n, errs.MemberFull, errs.MemberFull)
-		want(leader, nil, nil)
-		c.wait("the other follower to be the successor", func() (other bool) {
-			leader.onLoop(func() { other = leader.node.rules.TransferTarget() == 6-n.id-leader.id })
-			return other
-		})
-		must(t, n.export(c.ctx(), io.Discard)) // the backup may go to another disk
-
-		for _, n := range c.nodes {
-			n.store.quota.SetDisk(0)
-		}
-		n.wantVerdict(nil, 2*time.Second)
-		for range 3 { // the lease does not expire meanwhile
-			c.wantStillAvailable()
-		}
-		for _, n := range c.nodes {
-			want(n, errs.DiskLow, nil)
-			_, err = n.store.delete(c.ctx(), "k")
-			must(t, err)
-		}
-
-		c.transferTo(n.id) // renewals stay out of the log under a new leader, too
-		c.wantStillAvailable()
-		want(n, errs.DiskLow, nil)
-		c.quiet()
-		before := n.node.status.Load().Last
-		if want(n, errs.DiskLow, nil); n.node.status.Load().Last != before {
-			t.Error("a renewal was logged")
-		}
-	})
-}
-
-func TestDivergedMemberIsUnavailable(t *testing.T) {
-	for status, tt := range map[consistency.Status]struct {
-		want   error
-		within time.Duration
-	}{
-		consistency.Diverged: {errs.Diverged, 600 * time.Millisecond},
-		consistency.Suspect:  {errs.StateSuspect, 3100 * time.Millisecond},
-	} {
-		t.Run(fmt.Sprint(status), func(t *testing.T) {
-			virtual(t, func(t *testing.T) {
-				c := makeCluster(t, defaultTick)
-				c.differ = true
-				var frozen atomic.Bool // the next commit would publish the real status
-				c.tamper = func(_ uint64, e *raftpb.Entry) *raftpb.Entry {
-					if frozen.Load() {
-						<-t.Context().Done()
-					}
-					return e
-				}
-				c.startAll(1)
-				c.level()
-				c.monitor()
-				n := c.leader()
-				synctest.Wait()
-				frozen.Store(true)
-				n.store.pretendConsistency(status)
-				n.wantVerdict(tt.want, tt.within)
-			})
-		})
-	}
 }

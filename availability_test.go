@@ -1,13 +1,13 @@
 package main
 
 import (
+	"bytes"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,28 +18,463 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3/raftpb"
-	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/identity"
-	"pontoon/internal/base/membership"
-	"pontoon/internal/base/metrics"
-	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
-	"pontoon/internal/frontend/httpapi"
-	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
+	"pontoon/internal/testing/cluster"
 )
+
+// This file tests when a running member stops serving clients: if it is cut off or full, if its disk stalls, or if its
+// data is wrong.
+
+// The remaining tests are about members that keep their data, but cannot serve clients for a while.
+
+// monitor runs the monitors of package status on all members, until the test ends.
+func (c *testCluster) monitor() {
+	ctx, cancel := context.WithCancel(context.Background())
+	var all sync.WaitGroup
+	c.t.Cleanup(func() { cancel(); all.Wait() })
+	nodes := maps.Clone(c.nodes)
+	for _, n := range nodes {
+		n.store.quota.SetDisk(1 << 40)
+		n.store.Connect(func(ctx context.Context, id types.ID, _ string, status any) error {
+			*status.(*api.Status) = nodes[uint64(id)].store.Status(ctx)
+			return nil
+		})
+		all.Go(func() { n.store.MonitorVoters(ctx) })
+		all.Go(func() { n.store.MonitorAvailability(ctx) })
+	}
+}
+
+// wantVerdict waits until the member is unavailable for this reason, or available if it is nil. The health checks must
+// agree.
+func (n *testNode) wantVerdict(want error, within time.Duration) {
+	n.c.t.Helper()
+	timeout := time.After(within)
+	for changed, why := n.store.Unavailable(); why != want; changed, why = n.store.Unavailable() {
+		select {
+		case <-changed:
+		case <-timeout:
+			n.c.t.Fatalf("after %v, member %d is unavailable with %v, want %v", within, n.id, why, want)
+		}
+	}
+	start := time.Now()
+	code, report := frontend.ReportChecks(n.store.Checks(n.c.ctx()), false)
+	if (code == http.StatusOK) != (want == nil) || time.Since(start) > time.Second || n.store.Gauges().Unavailable != (want != nil) {
+		n.c.t.Fatalf("the health checks of member %d returned %d after %v: %s", n.id, code, time.Since(start), report)
+	}
+}
+
+// wantStillAvailable fails if any member becomes unavailable in the next ten seconds.
+func (c *testCluster) wantStillAvailable() {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
+	defer cancel()
+	var all sync.WaitGroup
+	for id, n := range c.nodes {
+		all.Go(func() {
+			if why := n.awaitUnavailable(ctx); why != nil {
+				c.t.Errorf("member %d has become unavailable: %v", id, why)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// awaitUnavailable returns why the member has become unavailable, or nil if ctx ends first.
+func (n *testNode) awaitUnavailable(ctx context.Context) error {
+	for {
+		changed, why := n.store.Unavailable()
+		if why != nil || ctx.Err() != nil {
+			return why
+		}
+		select {
+		case <-changed: // also closed by other changes, such as a pause of the lease clock
+		case <-ctx.Done():
+		}
+	}
+}
+
+// defaultTick makes seconds of virtual time cheap.
+func defaultTick(cfg *config.Config) { cfg.TickInterval = 100 * time.Millisecond }
+
+func TestOutdatedMemberIsUnavailable(t *testing.T) {
+	for name, tt := range map[string]struct {
+		start func(*testNode) (end func())
+		want  error
+	}{
+		"cut off": {func(n *testNode) func() {
+			n.c.isolate(n.id, true)
+			return func() { n.c.isolate(n.id, false) }
+		}, errs.NoLeader},
+		"hanging": {(*testNode).hang, errs.Outdated},
+	} {
+		for role, pick := range map[string]func(*testCluster) *testNode{
+			"leader": (*testCluster).leader, "follower": (*testCluster).follower,
+		} {
+			t.Run(name+" "+role, func(t *testing.T) {
+				withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+					c.level()
+					c.monitor()
+					n := pick(c)
+					n.wantVerdict(nil, 0)
+					end := sync.OnceFunc(tt.start(n))
+					defer end()
+					testUnavailable(n, tt.want)
+					end()
+					n.wantVerdict(nil, 2*time.Second)
+					n.mustGet("k", "new")
+				})
+			})
+		}
+	}
+}
+
+// testUnavailable checks a member that has just lost contact with the others.
+func testUnavailable(n *testNode, want error) {
+	t, c, start := n.c.t, n.c, time.Now()
+	waiting := make(chan error, 2)
+	go func() { _, err := n.store.put(c.ctx(), "other", nil); waiting <- err }()
+	go func() { waiting <- n.store.Sync(c.ctx(), frontend.ReadOptions{}) }()
+	n.wantVerdict(want, 3100*time.Millisecond)
+	if first, second := <-waiting, <-waiting; first == nil || second == nil {
+		t.Error("a request has succeeded")
+	}
+	_, err := n.store.put(c.ctx(), "k", nil)
+	for _, err := range []error{err, n.store.Sync(c.ctx(), frontend.ReadOptions{}), n.store.RemoveMember(c.ctx(), 9, false)} {
+		if !errors.Is(err, want) || errs.Find(err).Outcome != api.OutcomeNotApplied {
+			t.Errorf("a new request returned %v, want %v", err, want)
+		}
+	}
+	if took := time.Since(start); took > 3100*time.Millisecond {
+		t.Errorf("requests have waited for %v", took)
+	}
+	if e, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || string(e.Value) != "v" {
+		t.Errorf("a stale read returned %q, %v", e.Value, err)
+	}
+	other := c.nodes[n.id%3+1]
+	other.mustPut("k", "new")
+	other.wantVerdict(nil, 0)
+}
+
+// A member that hears from the leader, but does not receive its entries, has outdated data too.
+func TestMemberWithoutEntriesIsUnavailable(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		c.level()
+		c.monitor()
+		n := c.follower()
+		n.onLoop(func() {
+			n.node.admit = func(m *raftpb.Message) {
+				if m.GetType() != raftpb.MsgApp {
+					n.node.rules.Step(m)
+				}
+			}
+		})
+		c.leader().mustPut("k", "new")
+		n.wantVerdict(errs.Outdated, 3100*time.Millisecond)
+	})
+}
+
+// Neither an election nor a command that keeps all members busy is a reason to send clients away.
+func TestBusyMembersStayAvailable(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := makeCluster(t, defaultTick)
+		c.tamper = func(_ uint64, e *raftpb.Entry) *raftpb.Entry {
+			if bytes.Contains(e.Data, []byte("slow")) {
+				time.Sleep(8 * time.Second)
+			}
+			return e
+		}
+		c.startAll(3)
+		c.level()
+		c.monitor()
+		n, written := c.follower(), make(chan error, 1)
+		go func() { written <- n.write("slow", nil) }()
+		c.wantStillAvailable()
+		must(t, <-written)
+		time.AfterFunc(1500*time.Millisecond, c.leader().hang())
+		c.wantStillAvailable()
+	})
+}
+
+// A member that is out of space sends its clients away only while the others have space.
+func TestFullMemberIsUnavailable(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		c.level()
+		c.monitor()
+		n, leader := c.follower(), c.leader()
+		lease, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: 20 * time.Second})
+		must(t, err)
+		renew := &kv.Command{Op: kv.OpKeepAlive, Lease: lease.Lease.ID}
+		want := func(n *testNode, put, read error) {
+			t.Helper()
+			_, err := n.store.put(c.ctx(), "k", nil)
+			if got := n.store.Sync(c.ctx(), frontend.ReadOptions{}); !errors.Is(err, put) || !errors.Is(got, read) {
+				t.Errorf("member %d: put: %v, want %v; read: %v, want %v", n.id, err, put, got, read)
+			}
+			if r, err := n.store.Propose(c.ctx(), renew); err != nil || r.Refused != kv.NotRefused {
+				t.Errorf("member %d: renewal: %v, %v", n.id, r.Refused, err)
+			}
+			if n.store.Full() != (put == errs.DiskLow) {
+				t.Errorf("member %d: wrong alarm", n.id)
+			}
+		}
+		n.store.quota.SetDisk(0)
+		n.wantVerdict(errs.MemberFull, 3*time.Second)
+		want(n, errs.MemberFull, errs.MemberFull)
+		want(leader, nil, nil)
+		c.wait("the other follower to be the successor", func() (other bool) {
+			leader.onLoop(func() { other = leader.node.rules.TransferTarget() == 6-n.id-leader.id })
+			return other
+		})
+		must(t, n.export(c.ctx(), io.Discard)) // the backup may go to another disk
+
+		for _, n := range c.nodes {
+			n.store.quota.SetDisk(0)
+		}
+		n.wantVerdict(nil, 2*time.Second)
+		for range 3 { // the lease does not expire meanwhile
+			c.wantStillAvailable()
+		}
+		for _, n := range c.nodes {
+			want(n, errs.DiskLow, nil)
+			_, err = n.store.delete(c.ctx(), "k")
+			must(t, err)
+		}
+
+		c.transferTo(n.id) // renewals stay out of the log under a new leader, too
+		c.wantStillAvailable()
+		want(n, errs.DiskLow, nil)
+		c.quiet()
+		before := n.node.status.Load().Last
+		if want(n, errs.DiskLow, nil); n.node.status.Load().Last != before {
+			t.Error("a renewal was logged")
+		}
+	})
+}
+
+func TestDivergedMemberIsUnavailable(t *testing.T) {
+	for status, tt := range map[consistency.Status]struct {
+		want   error
+		within time.Duration
+	}{
+		consistency.Diverged: {errs.Diverged, 600 * time.Millisecond},
+		consistency.Suspect:  {errs.StateSuspect, 3100 * time.Millisecond},
+	} {
+		t.Run(fmt.Sprint(status), func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				c := makeCluster(t, defaultTick)
+				c.differ = true
+				var frozen atomic.Bool // the next commit would publish the real status
+				c.tamper = func(_ uint64, e *raftpb.Entry) *raftpb.Entry {
+					if frozen.Load() {
+						<-t.Context().Done()
+					}
+					return e
+				}
+				c.startAll(1)
+				c.level()
+				c.monitor()
+				n := c.leader()
+				synctest.Wait()
+				frozen.Store(true)
+				n.store.pretendConsistency(status)
+				n.wantVerdict(tt.want, tt.within)
+			})
+		})
+	}
+}
+
+// These tests are about slow and stalled disks. A stalled disk stops only the writes that need it, and a member gives up
+// its leadership or its clients only if a majority works without its disk.
+
+// diskControl changes the speed of a member's disk.
+type diskControl struct {
+	stalled  atomic.Bool
+	syncTime atomic.Int64 // time.Duration
+}
+
+// controlDisks restarts all members with disks that the test controls, and runs their monitors.
+func (c *testCluster) controlDisks() map[uint64]*diskControl {
+	disks := map[uint64]*diskControl{}
+	for _, m := range c.table {
+		disk := &diskControl{}
+		disks[m.ID] = disk
+		must(c.t, c.stop(m.ID))
+		c.startWith(m.ID, onWrite(func(w cluster.Write, write func() error) error {
+			for disk.stalled.Load() && c.t.Context().Err() == nil {
+				time.Sleep(testTick)
+			}
+			time.Sleep(time.Duration(disk.syncTime.Load()))
+			if w == cluster.SaveState { // a vote takes two syncs
+				time.Sleep(time.Duration(disk.syncTime.Load()))
+			}
+			return write()
+		}))
+	}
+	c.monitor()
+	c.check()
+	return disks
+}
+
+// wantAlive fails unless the member passes its liveness check.
+func (n *testNode) wantAlive() {
+	n.c.t.Helper()
+	if code, report := frontend.ReportChecks(n.store.Live(n.c.ctx()), false); code != http.StatusOK {
+		n.c.t.Errorf("member %d fails its liveness check: %s", n.id, report)
+	}
+}
+
+// A majority elects a leader even if it needs a voter whose syncs take 2 s, and whose log is behind.
+func TestElectionWithSlowVoter(t *testing.T) {
+	for _, voters := range []int{3, 5} {
+		t.Run(fmt.Sprint(voters, " voters"), func(t *testing.T) {
+			withCluster(t, voters, defaultTick, func(t *testing.T, c *testCluster) {
+				disks := c.controlDisks()
+				l, slow := c.leader(), c.follower()
+				disks[slow.id].syncTime.Store(int64(2 * time.Second))
+				c.isolate(slow.id, true)
+				l.mustPut("k", "before")
+				must(t, c.stop(l.id))
+				for id := range c.nodes {
+					if id != slow.id && len(c.nodes) > voters/2+1 {
+						must(t, c.stop(id))
+					}
+				}
+				c.isolate(slow.id, false)
+
+				c.wait("a write to succeed", func() bool { return slow.write("k", []byte("after")) == nil })
+			})
+		})
+	}
+}
+
+// If no majority works, all members keep their roles, serve reads and pass the liveness check. Writes wait.
+func TestStallWithoutWorkingMajority(t *testing.T) {
+	for name, x := range map[string]struct {
+		members   int
+		all, down bool // all disks stall, not only the leader's; a follower is down
+	}{
+		"the only member":  {members: 1},
+		"shared storage":   {members: 3, all: true},
+		"a member is down": {members: 3, down: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, x.members, defaultTick, func(t *testing.T, c *testCluster) {
+				disks := c.controlDisks()
+				l := c.leader()
+				term := l.node.status.Load().Term
+				if x.down {
+					must(t, c.stop(c.follower().id))
+				}
+				for id, disk := range disks {
+					disk.stalled.Store(x.all || id == l.id)
+				}
+				written := make(chan error, 1)
+				go func() { written <- l.write("k", []byte("v")) }()
+				synctest.Wait() // the write has reached the stalled disks
+
+				c.wantStillAvailable()
+				for _, n := range c.nodes {
+					n.wantAlive()
+					n.mustGet("check", "check")
+				}
+				for _, disk := range disks {
+					disk.stalled.Store(false)
+				}
+				must(t, <-written)
+				if now := l.node.status.Load().Term; now != term {
+					t.Errorf("the term has risen from %d to %d", term, now)
+				}
+			})
+		})
+	}
+}
+
+// Failing writes do not make any member unready while all members are waiting for the same disks.
+func TestReadyDuringSharedStall(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		disks := c.controlDisks()
+		spared := c.follower()
+		for id, disk := range disks {
+			disk.stalled.Store(id != spared.id)
+		}
+		for _, n := range c.nodes {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*n.store.cfg.DefaultTimeout)
+			_, err := n.store.put(ctx, "k", []byte("v"))
+			cancel()
+			code, report := frontend.ReportChecks(n.store.Checks(c.ctx()), true)
+			if err == nil || code != http.StatusOK || !strings.Contains(report, "no write through this member has succeeded") {
+				t.Errorf("member %d: the write returned %v, and the readiness check returned %d:\n%s", n.id, err, code, report)
+			}
+		}
+	})
+}
+
+// A follower with a hung disk sends its clients away only while the others work without it.
+func TestFollowersDiskHangs(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		disks := c.controlDisks()
+		l, f := c.leader(), c.follower()
+		disks[f.id].stalled.Store(true)
+		l.mustPut("k", "v")
+		f.wantVerdict(errs.DiskHangs, 4*time.Second)
+		f.wantAlive()
+
+		must(t, c.stop(6-l.id-f.id))
+		f.wantVerdict(nil, 2*time.Second)
+		f.mustGet("k", "v")
+	})
+}
+
+// No request waits for a leader's hung disk. The leader transfers leadership, reports the hang, and sends its clients to other
+// members. When the disk works again, the member's priority makes it the leader again.
+func TestLeadersDiskHangs(t *testing.T) {
+	withCluster(t, 3, func(cfg *config.Config) { cfg.LeaderPriority = int(cfg.ID) }, func(t *testing.T, c *testCluster) {
+		c.stop(3)
+		var hangs atomic.Bool
+		hung, resume := context.WithCancel(t.Context())
+		defer resume()
+		n := c.startWith(3, onWrite(func(_ cluster.Write, write func() error) error {
+			if hangs.Load() {
+				<-hung.Done()
+			}
+			return write()
+		}))
+		go n.store.MonitorAvailability(t.Context())
+		c.wait("member 3 to lead", func() bool { return c.leader() == n })
+		hangs.Store(true)
+		n.mustPut("k", "v")
+		c.wait("member 2 to lead", func() bool {
+			start := time.Now()
+			c.nodes[1].mustPut("k", "v")
+			if c.nodes[1].mustGet("k", "v"); time.Since(start) > 2*testTick {
+				t.Errorf("a write and a read took %v", time.Since(start))
+			}
+			return c.leader().id == 2
+		})
+		c.wait("member 3 to be unavailable", func() bool { _, err := n.store.Unavailable(); return err == errs.DiskHangs })
+		n.wantAlive()
+		if st := n.store.Status(c.ctx()); !strings.Contains(st.Problems[0], "the disk is slow") || st.SyncSeconds < 3 ||
+			len(c.nodes[2].store.Status(c.ctx()).Problems) > 0 {
+			t.Errorf("%+v, and at the leader %+v", st, c.nodes[2].store.Status(c.ctx()))
+		}
+		resume()
+		c.wait("member 3 to lead again", func() bool { return c.leader() == n })
+	})
+}
+
+// These tests are about members whose data differs from that of the others.
 
 // newFaultyCluster starts n members. From the time that the ID of one is stored in faulty, that member applies
 // commands as modified by change.
@@ -468,153 +903,6 @@ func TestDivergedMemberOverHTTP(t *testing.T) {
 	})
 }
 
-// All kinds of reads wait for raft, unless they may be stale.
-func TestReadsWaitForRaft(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		n := newCluster(t, 1, nil).leader()
-		n.mustPut("k", "v")
-		n.mustGet("k", "v")
-		defer n.hang()()
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		for o, want := range map[frontend.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
-			got := map[string]error{}
-			_, _, got["Get"] = n.store.Get(ended, "k", o)
-			got["Read"] = n.store.Read(ended, o, false, func(*kv.View) error { return nil })
-			_, got["History"] = n.store.History(ended, o)
-			_, _, got["Leases"] = n.store.Leases(ended, 1, 1, o)
-			for method, err := range got {
-				if !errors.Is(err, want) {
-					t.Errorf("%s with %+v: %v, want %v", method, o, err, want)
-				}
-			}
-		}
-	})
-}
-
-// A renewal is sent to the leader like a read, and takes effect with the next tick. Unlike a read, its outcome is
-// unknown if there is no response.
-func TestRenewalInMemory(t *testing.T) {
-	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
-		n := c.leader()
-		if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
-			t.Fatal(err)
-		}
-		data := func() *kv.State { return n.store.data.Clone() }
-		deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
-		c.wait("the lease to start", func() bool { return deadline() != 0 })
-		renew := &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
-		if _, err := n.store.Propose(c.ctx(), renew); err != nil { // the first renewal has a log entry
-			t.Fatal(err)
-		}
-		c.wait("the lease to start again", func() bool { return deadline() != 0 })
-		before := deadline()
-		if _, err := n.store.Propose(c.ctx(), renew); err != nil {
-			t.Fatal(err)
-		}
-		pending := data().Clock() + n.store.data.MaxClockAhead.Milliseconds() // the latest tick that may have been proposed
-		c.wait("the next tick", func() bool { return data().Clock() > pending })
-		if after := deadline(); after <= before {
-			t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)
-		}
-
-		defer n.hang()()
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		if _, err := n.store.Propose(ended, renew); !errors.Is(err, errs.CommitTimeout) {
-			t.Errorf("a renewal without a response: %v", err)
-		}
-	})
-}
-
-// Renewals wait together, both for the log and for the leader, and each gets its own result.
-func TestRenewalsInOneCall(t *testing.T) {
-	const leases = 50
-	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		n := c.follower()
-		for id := int64(1); id <= leases; id++ {
-			_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: id, TTL: time.Minute})
-			must(t, err)
-		}
-		c.wait("the leases to start", func() bool {
-			l, _ := n.store.data.Clone().Lease(leases)
-			return l.Deadline != 0
-		})
-
-		// The first renewal of each lease needs the log, and so does the renewal of a lease that does not exist.
-		for _, inLog := range []int{leases + 1, 1} {
-			var renewals []*frontend.Renewal
-			for id := int64(1); id <= leases+1; id++ {
-				renewals = append(renewals, &frontend.Renewal{Command: &kv.Command{Op: kv.OpKeepAlive, Lease: id}})
-			}
-			before := n.store.state.Applied.At()
-			proposed := counterValue(t, n.node.metrics.Proposals)
-			n.store.Renew(c.ctx(), renewals)
-
-			for i, r := range renewals[:leases] {
-				if r.Err != nil || r.Result.Lease == nil || r.Result.Lease.ID != int64(i+1) {
-					t.Fatalf("lease %d: %+v", i+1, r)
-				}
-			}
-			if missing := renewals[leases]; missing.Err != nil || missing.Result.Refused != kv.RefusedNoLease {
-				t.Errorf("a lease that does not exist: %+v", missing)
-			}
-			if got := counterValue(t, n.node.metrics.Proposals) - proposed; got != inLog {
-				t.Errorf("%d renewals were proposed, want %d", got, inLog)
-			}
-			if entries := n.store.state.Applied.At() - before; entries >= leases {
-				t.Errorf("%d renewals took %d log entries", leases, entries)
-			}
-		}
-	})
-}
-
-// Each lease of a batch is extended. Renew also waits for a renewal that turns out to need the log only after the
-// leader has responded.
-func TestBatchExtendsEachLease(t *testing.T) {
-	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
-		n := c.leader()
-		deadline := func(id int64) int64 {
-			l, _ := n.store.data.Clone().Lease(id)
-			return l.Deadline
-		}
-		var renewals []*frontend.Renewal
-		before := map[int64]int64{}
-		for id := int64(1); id <= 4; id++ {
-			for _, op := range []kv.Op{kv.OpGrant, kv.OpKeepAlive} { // the first renewal needs the log
-				_, err := n.store.Propose(c.ctx(), &kv.Command{Op: op, Lease: id, TTL: 10 * time.Minute})
-				must(t, err)
-				c.wait("the lease to start", func() bool { return deadline(id) != 0 })
-			}
-			before[id] = deadline(id)
-			renewals = append(renewals, &frontend.Renewal{Command: &kv.Command{Op: kv.OpKeepAlive, Lease: id}})
-		}
-
-		resume := n.hang()
-		var renewing sync.WaitGroup
-		renewing.Go(func() { n.store.Renew(c.ctx(), renewals) })
-		synctest.Wait()
-		late := renewals[3]
-		late.Command.TTL = time.Hour // it now differs from the lease's TTL, as if another client had changed that
-		resume()
-		renewing.Wait()
-		if late.Err != nil || late.Result.Lease == nil || late.Result.Lease.TTL != time.Hour {
-			t.Errorf("the renewal that needed the log: %+v", late)
-		}
-		for id, old := range before {
-			c.wait(fmt.Sprint("a later deadline for lease ", id), func() bool { return deadline(id) > old })
-		}
-	})
-}
-
-func counterValue(t *testing.T, counter prometheus.Counter) int {
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(counter)
-	families, err := registry.Gather()
-	must(t, err)
-	return int(families[0].GetMetric()[0].GetCounter().GetValue())
-}
-
 // While members disagree about the data, watches receive no changes. They continue when it is confirmed.
 func TestWatchesWaitForAgreement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -630,210 +918,6 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 			if n, _ := w.Take(make([]watch.Message, 1)); (n > 0) != (status == consistency.Consistent) {
 				t.Errorf("%v: %d messages", status, n)
 			}
-		}
-	})
-}
-
-// A page of leases starts at a given ID, and is limited by both the number of leases and their total number of keys.
-func TestLeasePages(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		n := newCluster(t, 1, nil).leader()
-		// A page has this number of leases if each has the maximum number of keys.
-		const full = replica.MaxListedKeys/replica.MaxLeaseKeys + 1
-		for id := int64(1); id <= full+1; id++ {
-			txn := &kv.Txn{}
-			for i := range replica.MaxLeaseKeys {
-				txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
-			}
-			for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
-				if _, err := n.store.Propose(t.Context(), c); err != nil {
-					t.Fatal(err)
-				}
-			}
-		}
-		for _, row := range []struct {
-			from         int64
-			limit, count int
-			more         bool
-		}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
-			page, more, err := n.store.Leases(t.Context(), row.from, row.limit, frontend.ReadOptions{})
-			if err != nil || len(page) != row.count || more != row.more {
-				t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
-			}
-			l := page[0]
-			if l.ID != row.from || len(l.Keys) != replica.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
-				t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
-			}
-		}
-	})
-}
-
-// httpAPI returns a function that sends a request to the member's HTTP API.
-func (n *testNode) httpAPI() func(method, path, body string) (status int, response string) {
-	reg := prometheus.NewRegistry()
-	metrics.Register(reg, n.store.Gauges)
-	who := &access.Access{Tokens: n.store, Log: n.c.logger}
-	limits := frontend.Limits{
-		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
-		MaxConns: 16, MaxExports: 4, MaxTxnBytes: config.MaxTxnBytes, Memory: access.NewMemory(16 << 20),
-	}
-	api := httpapi.New(n.store, n.store.routes(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
-	return func(method, path, body string) (int, string) {
-		w, r := httptest.NewRecorder(), httptest.NewRequest(method, path, strings.NewReader(body))
-		r.Header.Set("Accept", "application/json")
-		api.ServeHTTP(w, r)
-		return w.Code, w.Body.String()
-	}
-}
-
-// Whatever one member has acknowledged, the next request sees on another one. Members are changed by any member, too.
-func TestFourRequests(t *testing.T) {
-	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		c.level()
-		for i, step := range []struct {
-			method, path, body string
-			status             int
-			contains           string
-		}{
-			{"GET", "/key", "", 404, "key_not_found"},
-			{"PUT", "/key", "hello", 204, ""},
-			{"GET", "/key", "", 200, "hello"},
-			{"PUT", "/key", strings.Repeat("x", 65), 413, "too_large"},
-			{"GET", "/" + strings.Repeat("k", 65), "", 414, "key_too_long"},
-			{"POST", "/4", "localhost", 400, "peer URL"},
-			{"POST", "/4", "http://127.0.0.1:1", 204, ""},
-			{"GET", "/key", "", 200, "hello"},
-			{"DELETE", "/key", "", 400, "not a member ID"},
-			{"POST", "/5", "http://127.0.0.1:1", 409, "member_exists"},
-			{"DELETE", "/4", "", 204, ""},
-			{"POST", "/4", "http://127.0.0.1:2", 409, "member_exists"}, // the ID of a removed member is never reused
-			{"POST", "/5", "http://127.0.0.1:1", 204, ""},              // but its URL is
-		} {
-			status, response := c.nodes[uint64(1+i%3)].httpAPI()(step.method, step.path, step.body)
-			if status != step.status || !strings.Contains(response, step.contains) {
-				t.Errorf("%s %s: %d %s, want %d and %q", step.method, step.path, status, response, step.status, step.contains)
-			}
-		}
-	})
-}
-
-// drainedPort calls its function for each Shutdown.
-type drainedPort struct {
-	portServer
-	shutdown func()
-}
-
-func (p drainedPort) Shutdown(context.Context) error { p.shutdown(); return nil }
-
-// A stopping member waits longer for its writes only if a majority of the voters can commit them.
-func TestDrainNeedsMajority(t *testing.T) {
-	members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}, {ID: 5, Learner: true}, {ID: 6, Learner: true}}
-	for _, x := range []struct{ writes, alive, rounds int }{{0, 4, 1}, {1, 3, 4}, {1, 2, 1}} {
-		n := &raftNode{proposals: proposal.NewQueue(1, 1, 1<<20, func() {})}
-		n.status.Store(consensus.RaftStatus{Members: &membership.Table{Members: members}, AliveVoters: x.alive})
-		for range x.writes {
-			n.proposals.Add(proposal.New(new(put("k", "v"))), 0)
-			n.proposals.Next()
-		}
-		rounds := 0
-		(&server{node: n, ports: []port{{drainedPort{shutdown: func() { rounds++ }}, nil, true}}}).drainClients()
-		if rounds != x.rounds {
-			t.Errorf("%+v: waited %d times", x, rounds)
-		}
-	}
-}
-
-// The server passes the limits to its components, and runs their periodic tasks.
-func TestServerConnectsItsParts(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0",
-			"--listen-etcd=127.0.0.1:0", "--disk-reserve=130MiB", "--max-data-bytes=40MiB"}, nil)
-		must(t, err)
-		cfg.ApplyMemoryLimit(64 << 30)
-		s := newServer(cfg, zap.NewNop())
-		ctx, stop := context.WithCancel(t.Context())
-		must(t, s.start(ctx))
-		q := s.store.quota
-		if got := []int64{s.disk.Reserve, s.disk.MaxState, q.Memory.MaxHeap(), q.MaxData()}; q.DiskFree() == 0 ||
-			!slices.Equal(got, []int64{130 << 20, 48 << 30, 48 << 30, 40 << 20}) {
-			t.Errorf("the limits are %d, and %d bytes are free", got, q.DiskFree())
-		}
-		var drained []bool
-		for _, p := range s.ports {
-			drained = append(drained, p.clients)
-		}
-		s.dropPorts(t)
-		if !slices.Equal(drained, []bool{false, true, true}) {
-			t.Errorf("requests are completed at the ports for peers, HTTP and etcd's API: %v", drained)
-		}
-		ended := make(chan error)
-		go func() { ended <- s.run(ctx) }()
-		defer func() { stop(); must(t, <-ended) }()
-
-		q.SetDisk(0) // until the next check
-		time.Sleep(3 * time.Second)
-		level := s.node.Table().Members[0].Level
-		limited := s.store.data.History().Limits().Total == 50<<20
-		if q.DiskLow() || level != 1 || !limited {
-			t.Fatalf("disk low: %v; level %d; data and history are limited to 50 MiB: %v", q.DiskLow(), level, limited)
-		}
-		_, err = s.store.put(ctx, "k", []byte("v"))
-		must(t, err)
-		w, _, _, err := s.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
-		must(t, err)
-		defer w.Close()
-		synctest.Wait()
-		(&testNode{c: &testCluster{t: t}, store: s.store}).flip("k")
-		if time.Sleep(2 * time.Second); !w.IsDropped() {
-			t.Error("a watch continues although the data in memory is damaged")
-		}
-		s.drain()
-		stopping := func(c frontend.Check) bool { return errors.Is(c.Err, errs.Stopping) }
-		_, err = s.store.state.Watches.Add(watch.Filter{}, 9)
-		if err == nil || !slices.ContainsFunc(s.store.Checks(ctx), stopping) {
-			t.Errorf("a member that stops is still ready, or accepts watches: %v", err)
-		}
-	})
-}
-
-// While a cluster migrates to TLS, requests need no token, but host names and client certificates are still checked.
-func TestAccessDuringMigration(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "secret")
-	must(t, os.WriteFile(file, []byte(secret.New()), 0o600))
-	cfg, err := config.Parse([]string{"--secret-file", file, "--insecure", "--data-dir", t.TempDir()}, nil)
-	must(t, err)
-	s := newServer(cfg, zap.NewNop())
-	s.clientID, _, err = identity.OfMember(&cfg, s.log)
-	must(t, err)
-	if a := access.New(&cfg, s.clientID, nil, s.log); !a.Open || a.CheckHost("page.example") == nil || a.Trusts(&tls.ConnectionState{}) {
-		t.Errorf("open: %v; hosts: %q; trusts any certificate: %v", a.Open, a.Hosts, a.Trusts(&tls.ConnectionState{}))
-	}
-}
-
-// A member with 80 MiB of memory has buffers of 5 MiB, and a limited number of watches.
-func TestLittleMemoryLimitsBuffers(t *testing.T) {
-	withCluster(t, 1, func(cfg *config.Config) { cfg.ApplyMemoryLimit(80 << 20) }, func(t *testing.T, c *testCluster) {
-		n := c.leader()
-		if n.node.received.Put(&raftpb.Message{Context: make([]byte, 5<<20)}) {
-			t.Error("a message of 5 MiB was queued")
-		}
-		for i := range 6 {
-			n.mustPut(fmt.Sprint(i), strings.Repeat("x", 1<<20))
-		}
-		w, _, _, err := n.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, false)
-		must(t, err)
-		synctest.Wait()
-		size := n.store.quota.Data()
-		_, err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpDeleteRange})
-		must(t, err)
-		if synctest.Wait(); !w.IsDropped() || size < 6<<20 {
-			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsDropped())
-		}
-		for range 16384 {
-			_, _, _, err = n.store.Subscribe(watch.Filter{}, false)
-		}
-		if !errors.Is(err, errs.TooManyWatches) {
-			t.Errorf("watch 16385: %v", err)
 		}
 	})
 }

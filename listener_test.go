@@ -28,9 +28,19 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/cli"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/proposal"
 	"pontoon/internal/testing/poll"
+	"pontoon/internal/testing/rawhttp"
 )
+
+// This file tests what the ports serve, and to whom. The members run in this process, so that the race detector covers
+// a whole server with real connections.
 
 // testCA issues certificates as kubeadm does: they identify a client only by their common name.
 type testCA struct {
@@ -581,4 +591,69 @@ func TestServerCAVariable(t *testing.T) {
 	t.Setenv("PONTOON_SERVER_CA", m.ca.file("ca.crt"))
 	command := fmt.Sprintf("get app/a --endpoints %s --cert %s --key %s", m.tlsURL, m.ca.file("app.crt"), m.ca.file("app.key"))
 	wantCommand(t, command, 0, "one")
+}
+
+// No port accepts requests from a web page that uses DNS rebinding or posts from another site. Members can use any
+// name.
+func TestPortsRejectWebPages(t *testing.T) {
+	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0",
+		"--listen-etcd=127.0.0.1:0", "--listen-health=127.0.0.1:0", "--listen-debug=127.0.0.1:0"}, nil)
+	must(t, err)
+	s := newServer(cfg, zap.NewNop())
+	must(t, s.start(t.Context()))
+	defer func() { must(t, s.stop(nil)) }()
+	for i, p := range s.ports {
+		for _, request := range []string{"GET /livez HTTP/1.1\r\nHost: evil.example", "PRI / HTTP/1.1\r\nHost: evil.example",
+			"POST /raft HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example"} {
+			c := rawhttp.Dial(t, p.listener.Addr().String())
+			if c.Send(request + "\r\n\r\n"); !slices.Contains([]int{403, 421}, c.Response("GET").Status) {
+				t.Errorf("port %d accepts %q", i, request)
+			}
+		}
+	}
+	peer := rawhttp.Dial(t, s.peerListeners[0].Addr().String())
+	peer.Send("GET /pontoon/cluster HTTP/1.1\r\nHost: proxy.example\r\nSec-Pontoon-Peer: 1\r\n\r\n")
+	if r := peer.Response("GET"); r.Status != 200 {
+		t.Errorf("a member behind a proxy gets %+v", r)
+	}
+}
+
+// While a cluster migrates to TLS, requests need no token, but host names and client certificates are still checked.
+func TestAccessDuringMigration(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	must(t, os.WriteFile(file, []byte(secret.New()), 0o600))
+	cfg, err := config.Parse([]string{"--secret-file", file, "--insecure", "--data-dir", t.TempDir()}, nil)
+	must(t, err)
+	s := newServer(cfg, zap.NewNop())
+	s.clientID, _, err = identity.OfMember(&cfg, s.log)
+	must(t, err)
+	if a := access.New(&cfg, s.clientID, nil, s.log); !a.Open || a.CheckHost("page.example") == nil || a.Trusts(&tls.ConnectionState{}) {
+		t.Errorf("open: %v; hosts: %q; trusts any certificate: %v", a.Open, a.Hosts, a.Trusts(&tls.ConnectionState{}))
+	}
+}
+
+// drainedPort calls its function for each Shutdown.
+type drainedPort struct {
+	portServer
+	shutdown func()
+}
+
+func (p drainedPort) Shutdown(context.Context) error { p.shutdown(); return nil }
+
+// A stopping member waits longer for its writes only if a majority of the voters can commit them.
+func TestDrainNeedsMajority(t *testing.T) {
+	members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}, {ID: 5, Learner: true}, {ID: 6, Learner: true}}
+	for _, x := range []struct{ writes, alive, rounds int }{{0, 4, 1}, {1, 3, 4}, {1, 2, 1}} {
+		n := &raftNode{proposals: proposal.NewQueue(1, 1, 1<<20, func() {})}
+		n.status.Store(consensus.RaftStatus{Members: &membership.Table{Members: members}, AliveVoters: x.alive})
+		for range x.writes {
+			n.proposals.Add(proposal.New(new(put("k", "v"))), 0)
+			n.proposals.Next()
+		}
+		rounds := 0
+		(&server{node: n, ports: []port{{drainedPort{shutdown: func() { rounds++ }}, nil, true}}}).drainClients()
+		if rounds != x.rounds {
+			t.Errorf("%+v: waited %d times", x, rounds)
+		}
+	}
 }
