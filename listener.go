@@ -48,7 +48,7 @@ type portServer interface {
 	Close() error
 }
 
-// openPorts opens the ports for the HTTP API, peers and profiles, and the files that serving needs: the certificates and
+// openPorts opens the ports for the HTTP API, peers and profiles, and the files that serving needs: certificates and
 // the audit log. The ports for health checks and etcd's API follow in addServers.
 func (s *server) openPorts() error {
 	if err := s.loadIdentity(); err != nil {

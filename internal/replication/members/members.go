@@ -142,7 +142,7 @@ func (c *Changer) askLeader(ctx context.Context, change membership.TableChange) 
 	}
 }
 
-// Submit sends a change to this member's raft loop, and waits for the result. stopped is closed when the loop has ended.
+// Submit sends a change to this member's raft loop, and waits for the result. stopped is closed when the loop ends.
 // Submit returns errs.NoLeader if this member is not the leader, errs.MembershipInProgress if ctx ends during another
 // change, and errs.CommitTimeout if the outcome is unknown.
 func Submit(
