@@ -567,11 +567,12 @@ func TestPromisesAreSavedFirst(t *testing.T) {
 // largeValue returns a different value for each key. 200 of them exceed both a transaction and the recent history.
 func largeValue(key string) string { return fmt.Sprintf("%*s", 64<<10, key) }
 
-// A delete that is larger than the recent history can be undone after all members have restarted from a snapshot, and
-// another one has become the leader.
+// A delete can be undone after all members have restarted from a snapshot, and another one has become the leader. In
+// the long version, it is larger than the recent history.
 func TestUndoAfterRestart(t *testing.T) {
 	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
-		const keys = 200
+		const tooMany = 200 // for one transaction
+		keys := effort.Pick(20, tooMany)
 		first := c.leader()
 		for i := range keys {
 			key := fmt.Sprintf("app/%03d", i)
@@ -607,7 +608,8 @@ func TestUndoAfterRestart(t *testing.T) {
 		var plan api.Plan
 		status, body := c.leader().httpAPI()("GET", "/v1/undo?prefix=app/", "")
 		must(t, json.Unmarshal([]byte(body), &plan))
-		if status != http.StatusOK || plan.Create.Count != keys || !plan.NotAtomic || plan.Revision != deleted.Revision-1 {
+		isComplete := int(plan.Create.Count) == keys && plan.NotAtomic == (keys == tooMany)
+		if status != http.StatusOK || !isComplete || plan.Revision != deleted.Revision-1 {
 			t.Fatalf("plan: %d %.500s", status, body)
 		}
 		target := fmt.Sprintf("/v1/undo?change=%s&base=%d", plan.Change.Change(), plan.Base)
