@@ -38,6 +38,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/consistency"
@@ -826,7 +827,7 @@ func (n *testNode) httpAPI() func(method, path, body string) (status int, respon
 	who := &access.Access{Tokens: n.store, Log: n.c.logger}
 	limits := frontend.Limits{
 		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
-		MaxConns: 16, MaxExports: 4, MaxTxnBytes: config.MaxTxnBytes, Memory: access.NewMemory(16 << 20),
+		MaxConns: 16, MaxExports: 4, MaxTxnBytes: config.MaxTxnBytes, Memory: fairshare.NewMemory(16 << 20),
 	}
 	api := httpapi.New(n.store, n.store.routes(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
 	return func(method, path, body string) (int, string) {

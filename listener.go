@@ -25,6 +25,7 @@ import (
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/frontend/etcdapi"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/join"
@@ -243,7 +244,7 @@ func (s *server) apiLimits() frontend.Limits {
 		MaxConns:       s.clientConns,
 		MaxInFlight:    s.cfg.MaxInFlight,
 		MaxExports:     config.MaxExports,
-		Memory:         access.NewMemory(s.cfg.CapBuffer(config.MaxClientBytes)),
+		Memory:         fairshare.NewMemory(s.cfg.CapBuffer(config.MaxClientBytes)),
 		MaxHeap:        s.cfg.Memory.MaxHeap(),
 		Etcd:           s.cfg.EtcdLimits,
 		AbortLog:       logging.Sampled(s.log),

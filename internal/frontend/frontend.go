@@ -23,7 +23,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // Store holds the keys.
@@ -120,7 +120,7 @@ type Limits struct {
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
 	MaxHeap        int64         // live heap at which the member rejects writes (see Pin); zero means no limit
 	AbortLog       *zap.Logger   // logs the requests that a Pin aborts; required if MaxHeap is set
-	Memory         *access.Memory
+	Memory         *fairshare.Memory
 	Etcd           config.EtcdLimits
 }
 

@@ -6,8 +6,6 @@
 //	caller.go    tokens and certificates, and what their principals may do
 //	password.go  passwords, and the limit on the work of checking them
 //	revoke.go    how requests in progress learn that their credentials were revoked
-//	slots.go     limits on concurrent requests, shared between tokens
-//	memory.go    limits on memory
 //	audit.go     the audit log
 package access
 
@@ -31,6 +29,7 @@ import (
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // Access accepts or rejects clients. With only Tokens and Log set, it accepts everybody until the first token is
@@ -62,18 +61,21 @@ type Access struct {
 	Audit io.Writer
 
 	// These are shared by both APIs.
-	InFlight Slots // requests that are waiting on the store (see Caller.Acquire)
-	Watches  Slots // watches and long polls
+	InFlight fairshare.Slots // requests that are waiting on the store (see Caller.Acquire)
+	Watches  fairshare.Slots // watches and long polls
 
 	AuditDropped atomic.Int64 // lines that could not be written to Audit
 
-	lookups      Slots     // of unknown tokens, for each client address
-	unknown      rateLimit // of messages about unknown tokens
-	certificates rateLimit // of messages about certificates that grant nothing
+	lookups      fairshare.Slots // of unknown tokens, for each client address
+	unknown      rateLimit       // of messages about unknown tokens
+	certificates rateLimit       // of messages about certificates that grant nothing
 	logins       logins
 	auditFailed  atomic.Bool // the last line could not be written
 	rejections   rejections
 }
+
+// MaxWatches is the limit of Access.Watches.
+const MaxWatches = 1 << 14
 
 // New returns the rules for a member's configuration. id is its identity for clients, or nil without TLS. With
 // certificates from another authority, there is no root token: a client's certificate names its token instead.

@@ -389,3 +389,23 @@ func (u *rateLimit) warn(log *zap.Logger, message string, fields ...zap.Field) {
 		log.Warn(message, append(fields, zap.Int64("calls", u.calls.Swap(0)))...)
 	}
 }
+
+// Principal identifies the client for fairshare.Slots. It is empty for clients that may use all slots. These include users with
+// the role root, because a cluster that was started with etcd's flags has no root token.
+func (c *Caller) Principal() string {
+	if c.Token == nil || c.HasAllRights() || slices.Contains(c.Token.Roles, kv.Root) {
+		return ""
+	}
+	return c.Token.Principal
+}
+
+// Acquire reserves one of the slots for requests that wait on the store. The caller returns it with Release.
+func (c *Caller) Acquire(limit int) error {
+	if !c.Access.InFlight.Acquire(c.Principal(), limit) {
+		return errs.Overloaded
+	}
+	return nil
+}
+
+// Release returns a slot.
+func (c *Caller) Release() { c.Access.InFlight.Release(c.Principal()) }

@@ -20,6 +20,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // The secret of a user's token is derived from its password with Argon2id (RFC 9106). A login repeats the derivation,
@@ -72,7 +73,7 @@ var knownKey = rand.Text()
 
 // logins are the logins in progress, and those that have succeeded.
 type logins struct {
-	slots  Slots // for each client address
+	slots  fairshare.Slots // for each client address
 	failed rateLimit
 	mu     struct {
 		sync.Mutex

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // Conn frees its slot when it is closed, and aborts writes that are stuck because the client does not read.
@@ -23,12 +23,12 @@ type Conn struct {
 	busy       atomic.Int32 // requests in progress, except health checks
 	used       atomic.Int64 // when the last request ended, or the connection was accepted
 	writeUntil time.Time
-	http2      atomic.Bool    // there may be many requests at once
-	writing    chan struct{}  // capacity 1: full while an HTTP/2 connection sends data (see Read)
-	header     atomic.Int64   // bytes of the next request's header that have arrived
-	headers    *access.Budget // for incomplete headers; the port's connections share it
-	bodies     *access.Budget // likewise, for HTTP/2 bodies that no handler has read
-	bodiesRead chan struct{}  // capacity 1; signals that mu.unread has decreased
+	http2      atomic.Bool       // there may be many requests at once
+	writing    chan struct{}     // capacity 1: full while an HTTP/2 connection sends data (see Read)
+	header     atomic.Int64      // bytes of the next request's header that have arrived
+	headers    *fairshare.Budget // for incomplete headers; the port's connections share it
+	bodies     *fairshare.Budget // likewise, for HTTP/2 bodies that no handler has read
+	bodiesRead chan struct{}     // capacity 1; signals that mu.unread has decreased
 	mu         struct {
 		sync.Mutex
 		until    time.Time // the deadline that a handler has set, if any

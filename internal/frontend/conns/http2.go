@@ -9,7 +9,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 const (
@@ -145,7 +145,7 @@ func (c *Conn) reserveBodies(n int64) error {
 		}
 		select {
 		case <-c.bodiesRead:
-		case <-time.After(access.ReclaimEvery): // other connections may have released memory
+		case <-time.After(fairshare.ReclaimEvery): // other connections may have released memory
 		}
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -49,7 +49,7 @@ func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
 	for i, limit := range []int64{0, 1 << 20, bodiesPerPort, bodiesPerPort} {
 		reset := i == 3 // a body is read after its reset, which must not lower the count
 		synctest.Test(t, func(t *testing.T) {
-			open, read := &openConns{bodies: access.Budget{Limit: limit}}, make(chan struct{})
+			open, read := &openConns{bodies: fairshare.Budget{Limit: limit}}, make(chan struct{})
 			srv := NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				select {
 				case <-read:
@@ -95,7 +95,7 @@ func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
 
 // The memory for incomplete HTTP/2 headers is limited, because clients can send them without a token.
 func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
-	open := &openConns{headers: access.Budget{Limit: http2HeaderBytes}}
+	open := &openConns{headers: fairshare.Budget{Limit: http2HeaderBytes}}
 	connect := func() (*Conn, func([]byte) error) {
 		client, server := net.Pipe()
 		t.Cleanup(func() { client.Close() })

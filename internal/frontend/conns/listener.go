@@ -26,7 +26,7 @@ import (
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // These limits apply to slow and silent clients. None of them limits a whole request or response: large bodies on slow
@@ -183,7 +183,7 @@ type BoundedListener struct {
 }
 
 func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
-	open := &openConns{headers: access.Budget{Limit: headersPerPort}, bodies: access.Budget{Limit: bodiesPerPort}}
+	open := &openConns{headers: fairshare.Budget{Limit: headersPerPort}, bodies: fairshare.Budget{Limit: bodiesPerPort}}
 	return &BoundedListener{
 		Listener: l,
 		Wrap:     open.wrap,
@@ -195,8 +195,8 @@ func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
 
 // openConns is the set of client connections.
 type openConns struct {
-	headers, bodies access.Budget // shared by client addresses
-	all             sync.Map      // the keys are of type *Conn
+	headers, bodies fairshare.Budget // shared by client addresses
+	all             sync.Map         // the keys are of type *Conn
 }
 
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {

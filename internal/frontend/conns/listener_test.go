@@ -20,7 +20,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/logging"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -483,7 +483,7 @@ func TestWaitForDNS(t *testing.T) {
 func TestUnfinishedHeadersAreBounded(t *testing.T) {
 	client, server := net.Pipe()
 	defer client.Close()
-	open := &openConns{headers: access.Budget{Limit: headerFactor * freeHeader}}
+	open := &openConns{headers: fairshare.Budget{Limit: headerFactor * freeHeader}}
 	c := open.wrap(server, func() {}).(*Conn)
 	go func() { _, _ = client.Write(make([]byte, maxHeaderBytes)) }() // fails when the test ends
 	size, err := 0, error(nil)

@@ -26,6 +26,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/frontend/httpapi"
 )
 
@@ -44,7 +45,7 @@ func serveBoth(t *testing.T, r *rand.Rand) *twoAPIs {
 	who, reg := &access.Access{Tokens: n, Log: zap.NewNop()}, prometheus.NewRegistry()
 	limits := frontend.Limits{
 		MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxTxnBytes: 4 << 20, MaxInFlight: 1000, MaxExports: 1, MaxConns: 100,
-		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, Memory: access.NewMemory(5 << 20),
+		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, Memory: fairshare.NewMemory(5 << 20),
 	}
 	h := httpapi.New(n, httpapi.Routes{}, limits, who, httpapi.NewMetrics(reg, who), reg, zap.NewNop())
 	return &twoAPIs{testNode: n, t: t, rand: r, etcd: n.dial(t, clientv3.Config{}), http: h}

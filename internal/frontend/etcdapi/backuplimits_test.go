@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/testing/effort"
 )
@@ -142,7 +143,7 @@ func throughBackup(t *testing.T, s *kv.State) *kv.State {
 	registry := prometheus.NewRegistry()
 	limits := frontend.Limits{
 		MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxTxnBytes: 4 << 20, MaxInFlight: 10, MaxConns: 10,
-		DefaultTimeout: time.Minute, MaxTimeout: time.Minute, Memory: access.NewMemory(128 << 20),
+		DefaultTimeout: time.Minute, MaxTimeout: time.Minute, Memory: fairshare.NewMemory(128 << 20),
 	}
 	w := httptest.NewRecorder()
 	handler := httpapi.New(n, httpapi.Routes{}, limits, who, httpapi.NewMetrics(registry, who), registry, zap.NewNop())

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
-	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // gRPC stores whatever arrives for a call, up to 2 MiB, before a handler sees any of it. To know how much memory this
@@ -73,7 +73,7 @@ func (a arrived) memory() int64 { return a.bytes + a.frames*frameBytes }
 
 // share is the part of a budget that a principal may use.
 type share struct {
-	*access.Budget
+	*fairshare.Budget
 	principal string
 }
 

@@ -56,6 +56,7 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // Node is the member that serves the calls.
@@ -131,15 +132,15 @@ type Server struct {
 	monitoring    Monitoring
 	calls         callMetrics
 	encoded       eventCache
-	unidentified  access.Unidentified // calls of clients that this member cannot identify
-	progressEvery time.Duration       // between progress notifications of an idle watch
-	sendTimeout   time.Duration       // for each part of a snapshot
+	unidentified  fairshare.Unidentified // calls of clients that this member cannot identify
+	progressEvery time.Duration          // between progress notifications of an idle watch
+	sendTimeout   time.Duration          // for each part of a snapshot
 
-	replays   chan struct{} // semaphore; see watchStream.readHistory
-	waiting   access.Slots  // calls and connections that wait for memory
-	noneStuck atomic.Int64  // closeStuck does not search again before this time, in UnixNano
-	active    access.Slots  // connections with calls, except calls that need no token
-	conns     sync.Map      // the keys are the open connections, of type *rpcConn
+	replays   chan struct{}   // semaphore; see watchStream.readHistory
+	waiting   fairshare.Slots // calls and connections that wait for memory
+	noneStuck atomic.Int64    // closeStuck does not search again before this time, in UnixNano
+	active    fairshare.Slots // connections with calls, except calls that need no token
+	conns     sync.Map        // the keys are the open connections, of type *rpcConn
 
 	http     *http.Server
 	rpc      *grpc.Server
@@ -161,10 +162,10 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		json:          map[string]jsonCall{},
 		progressEvery: 5 * time.Second,
 		sendTimeout:   time.Minute,
-		unidentified:  access.Unidentified{Most: maxUnidentified},
+		unidentified:  fairshare.Unidentified{Most: maxUnidentified},
 		replays:       make(chan struct{}, maxReplays),
 	}
-	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
+	for _, b := range []*fairshare.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(principal string, n int64) bool { return s.closeStuck(share{b, principal}, n) }
 	}
 
@@ -229,7 +230,7 @@ func (s *Server) addGRPC(d grpc.ServiceDesc) {
 // Methods maps each gRPC and JSON path that a server registers to the full name of its gRPC method. The attack test
 // derives its requests from them.
 func Methods() map[string]string {
-	s := New(0, nil, nil, frontend.Limits{Memory: &access.Memory{}}, Monitoring{}, zap.NewNop())
+	s := New(0, nil, nil, frontend.Limits{Memory: &fairshare.Memory{}}, Monitoring{}, zap.NewNop())
 	defer s.rpc.Stop()
 	methods := map[string]string{}
 	for service, info := range s.rpc.GetServiceInfo() {

@@ -21,8 +21,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/poll"
 )
 
@@ -73,7 +73,7 @@ func TestUnreadResponses(t *testing.T) {
 	for _, c := range []struct {
 		path    string
 		message proto.Message
-		budget  func(*access.Memory) *access.Budget
+		budget  func(*fairshare.Memory) *fairshare.Budget
 	}{
 		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
 		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallResponses},
@@ -146,7 +146,7 @@ func (s *slowStream) SendMsg(any) (err error) {
 	return err
 }
 
-func smallResponses(m *access.Memory) *access.Budget { return &m.Calls }
+func smallResponses(m *fairshare.Memory) *fairshare.Budget { return &m.Calls }
 
 // A client that is still reading learns why its snapshot was aborted.
 func TestAbortedSnapshot(t *testing.T) {

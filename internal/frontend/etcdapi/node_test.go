@@ -19,6 +19,7 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/storetest"
 )
@@ -175,7 +176,7 @@ func (n *testNode) startAs(t testing.TB, node Node, changes ...func(*frontend.Li
 		MaxConns:       100,
 		DefaultTimeout: 5 * time.Second,
 		MaxTimeout:     time.Minute,
-		Memory:         access.NewMemory(64 << 20),
+		Memory:         fairshare.NewMemory(64 << 20),
 	}
 	for _, change := range changes {
 		change(&limits)

@@ -12,8 +12,8 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // gRPC accepts responses of any number and size, and keeps them until the clients read them. So the memory of each
@@ -136,7 +136,7 @@ func (s *Server) closeStuck(from share, n int64) bool {
 		}
 	}
 	if worst == nil {
-		s.noneStuck.Store(now.Add(access.ReclaimEvery).UnixNano()) // the search takes long if there are many connections
+		s.noneStuck.Store(now.Add(fairshare.ReclaimEvery).UnixNano()) // the search takes long if there are many connections
 		return false
 	}
 	_ = worst.Close() // the client does not read

@@ -22,8 +22,8 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/poll"
 )
 
@@ -92,7 +92,7 @@ func TestSmallMessagesAreReservedUntilSent(t *testing.T) {
 // Clients without a token leave slots for other calls that wait for memory.
 func TestPublicCallsLeaveSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{limits: frontend.Limits{Memory: access.NewMemory(0)}}
+		s := &Server{limits: frontend.Limits{Memory: fairshare.NewMemory(0)}}
 		for range maxWaiting {
 			go func() { _ = s.reserve(t.Context(), share{&s.limits.Memory.Public, ""}, 1) }() // always fails
 			synctest.Wait()
@@ -106,9 +106,9 @@ func TestPublicCallsLeaveSlots(t *testing.T) {
 // Any request, in either API, reclaims memory from a client that is not reading. The member's own delays do not
 // count against the client.
 func TestBudgetReclaimsMemory(t *testing.T) {
-	for _, budget := range []func(*access.Memory) *access.Budget{largeResponses, publicResponses} {
+	for _, budget := range []func(*fairshare.Memory) *fairshare.Budget{largeResponses, publicResponses} {
 		synctest.Test(t, func(t *testing.T) {
-			limits := frontend.Limits{Memory: access.NewMemory(8 * callBytes), DefaultTimeout: time.Second}
+			limits := frontend.Limits{Memory: fairshare.NewMemory(8 * callBytes), DefaultTimeout: time.Second}
 			s, pipe := New(1, nil, nil, limits, Monitoring{}, zap.NewNop()), &net.TCPConn{}
 			defer s.Close()
 			defer s.incoming.Close()
@@ -145,8 +145,8 @@ func heapSize() int64 {
 	return int64(m.HeapAlloc)
 }
 
-func largeResponses(m *access.Memory) *access.Budget  { return &m.Responses }
-func publicResponses(m *access.Memory) *access.Budget { return &m.Public }
+func largeResponses(m *fairshare.Memory) *fairshare.Budget  { return &m.Responses }
+func publicResponses(m *fairshare.Memory) *fairshare.Budget { return &m.Public }
 
 // A small transaction that needs a lot of memory reserves it before it is proposed.
 func TestTxnMemory(t *testing.T) {

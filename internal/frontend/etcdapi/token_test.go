@@ -30,6 +30,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // token creates a token, and returns the text that clients send.
@@ -131,7 +132,7 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 		r := <-c.Watch(clientv3.WithRequireLeader(ctx), "a/1", clientv3.WithCreatedNotify())
 		return r.Err()
 	}
-	slots := func(s *access.Slots, limit int) func(take bool) bool {
+	slots := func(s *fairshare.Slots, limit int) func(take bool) bool {
 		return func(take bool) bool {
 			if take {
 				return s.Acquire(token.Principal, limit)

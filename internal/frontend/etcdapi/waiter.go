@@ -4,10 +4,11 @@ import (
 	"context"
 
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // mayWait reports whether a call may start waiting for other clients. It checks the limits that the call already counts
-// toward; see access.MayWait.
+// toward; see fairshare.MayWait.
 func (s *Server) mayWait(ctx context.Context, principal string) bool {
 	if !s.active.MayWait(principal, s.limits.MaxConns) {
 		return false
@@ -19,7 +20,7 @@ func (s *Server) mayWait(ctx context.Context, principal string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	budget := c.mu.budget
-	return budget.MayWait(budget.principal) && access.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
+	return budget.MayWait(budget.principal) && fairshare.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
 }
 
 // acquireWatch reserves a watch slot and n bytes of memory. It reports whether both were available. If so, the caller

@@ -37,6 +37,7 @@ import (
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/frontend/console"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // Backend is the member that serves the requests. All methods may be called concurrently. Those with a context return
@@ -83,12 +84,12 @@ type httpAPI struct {
 	origins        http.CrossOriginProtection
 	buffers        sync.Pool // of *[]byte, for bodies
 
-	exports, imports access.Slots // in progress
-	active           access.Slots // connections on which tokens have active requests; with HTTP/2, each request counts
-	streams          atomic.Int64 // HTTP/2 requests in progress (see frontend.Limits.MaxConns)
-	unidentified     access.Unidentified
-	bodyStreams      access.Slots // HTTP/2 requests whose body is being read
-	busy             atomic.Int64 // connections with active requests, except health checks
+	exports, imports fairshare.Slots // in progress
+	active           fairshare.Slots // connections on which tokens have active requests; with HTTP/2, each request counts
+	streams          atomic.Int64    // HTTP/2 requests in progress (see frontend.Limits.MaxConns)
+	unidentified     fairshare.Unidentified
+	bodyStreams      fairshare.Slots // HTTP/2 requests whose body is being read
+	busy             atomic.Int64    // connections with active requests, except health checks
 }
 
 // New returns the handler of the HTTP API. who decides which clients it accepts, and gather returns the metrics for

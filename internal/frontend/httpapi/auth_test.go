@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -257,7 +258,7 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 	addr, a, l := serveTest(t, h), h.(*httpAPI), testLimits()
 	app, _ := b.Token("app")
 	for _, x := range []struct {
-		slots                *access.Slots
+		slots                *fairshare.Slots
 		limit                int
 		method, target, head string
 	}{

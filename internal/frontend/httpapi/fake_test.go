@@ -21,6 +21,7 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -169,7 +170,7 @@ func short(b []byte) string {
 func testLimits() frontend.Limits {
 	return frontend.Limits{MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxInFlight: 16,
 		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, MaxConns: 64,
-		MaxExports: 4, MaxTxnBytes: 4 << 20, Memory: access.NewMemory(64 << 20)}
+		MaxExports: 4, MaxTxnBytes: 4 << 20, Memory: fairshare.NewMemory(64 << 20)}
 }
 
 // testAPI is a handler with its backend and metrics.

@@ -15,7 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // at gives a command the time 2026-01-02T14:00:00Z plus some seconds.
@@ -346,7 +346,7 @@ func TestUndoStopsAtChangedKey(t *testing.T) {
 // An undo needs memory for only one transaction at a time, and a single value may exceed all limits of the HTTP API.
 func TestUndoNeedsLittleMemory(t *testing.T) {
 	l := testLimits()
-	l.Memory = access.NewMemory(1 << 20)
+	l.Memory = fairshare.NewMemory(1 << 20)
 	l.DefaultTimeout = time.Minute // the reference backend is slow with a value of this size
 	h, b := newReferenceAPI(t, l)
 	fillMany(b, 5_000)

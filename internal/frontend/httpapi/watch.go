@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 )
 
 // This file serves watches (GET /v1/watch) and long polls (GET of a key with Prefer: wait=).
@@ -141,18 +142,18 @@ func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 }
 
 // mayWait reports whether the request may start waiting for other clients. It checks the limits that the request
-// already counts toward; see access.MayWait.
+// already counts toward; see fairshare.MayWait.
 func (c *Call) mayWait() bool {
 	a := c.api
 	principal := c.req.Principal()
 	limit := a.limits.MaxConns
-	if !access.MayWait(a.busy.Load(), int64(limit)) || !a.active.MayWait(principal, limit) {
+	if !fairshare.MayWait(a.busy.Load(), int64(limit)) || !a.active.MayWait(principal, limit) {
 		return false
 	}
 	if c.r.ProtoMajor == 1 {
 		return true
 	}
-	return access.MayWait(a.streams.Load(), int64(limit)) && a.limits.Memory.Streams.MayWait(principal)
+	return fairshare.MayWait(a.streams.Load(), int64(limit)) && a.limits.Memory.Streams.MayWait(principal)
 }
 
 // subscribe starts a watcher, which the caller must pass to unsubscribe.

@@ -22,6 +22,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -695,7 +696,7 @@ func TestCompactionWhileSubscribing(t *testing.T) {
 
 // If the hub is full after a long replay, the client learns where to resume, and its slot is released.
 func TestReplayWithoutWatcher(t *testing.T) {
-	var slots *access.Slots
+	var slots *fairshare.Slots
 	h, b := newSecured(t, zap.NewNop(), func(a *access.Access) { slots = &a.Watches })
 	b.do(put("k", strings.Repeat("x", nearBytes)), put("later", "")) // revisions 4 and 5
 	b.OnSubscribe = func() error { return errs.TooManyWatches }

@@ -1,4 +1,4 @@
-package access
+package fairshare
 
 import (
 	"context"
@@ -37,8 +37,7 @@ func NewMemory(limit int64) *Memory {
 }
 
 // Budget is a number of bytes, which tokens share as described for Slots. Reserve memory before you allocate it, and
-// release the reservation when you no longer use the memory. principal is Caller.Principal, and must be the same in
-// both calls.
+// release the reservation when you no longer use the memory. The principal must be the same in both calls.
 type Budget struct {
 	Limit int64 // must not change once the budget is in use
 	// Reclaim, if it is not nil, is called when a principal cannot reserve n bytes. It takes memory back from a client

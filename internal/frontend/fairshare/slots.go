@@ -1,12 +1,13 @@
-package access
+// Package fairshare limits the concurrent requests and the memory of a member's clients, so that no client can take
+// everything. Slots counts requests, and Budget counts bytes. See docs/decisions/limits.md.
+//
+// Both identify a client by a principal: usually its token (access.Caller.Principal), or otherwise its address. The
+// empty principal may use the whole limit.
+package fairshare
 
 import (
 	"hash/maphash"
-	"slices"
 	"sync/atomic"
-
-	"pontoon/internal/base/errs"
-	"pontoon/internal/data/kv"
 )
 
 // Slots limits how many requests, streams or connections of one kind a member serves at once, and shares them between
@@ -28,13 +29,10 @@ type Slots struct {
 
 const slotBits = 10
 
-// MaxWatches is the limit of Access.Watches.
-const MaxWatches = 1 << 14
-
 var slotSeed = maphash.MakeSeed()
 
-// Acquire reserves one of limit slots, and reports whether this was possible. principal is Caller.Principal. The caller
-// returns the slot with Release.
+// Acquire reserves one of limit slots, and reports whether this was possible. The caller returns the slot with
+// Release.
 func (s *Slots) Acquire(principal string, limit int) bool {
 	return s.acquire(principal, 1, int64(limit))
 }
@@ -109,23 +107,3 @@ func (s *Slots) add(principal string, n int64) (used, held int64) {
 	}
 	return s.Used.Add(n), held
 }
-
-// Principal identifies the client for Slots. It is empty for clients that may use all slots. These include users with
-// the role root, because a cluster that was started with etcd's flags has no root token.
-func (c *Caller) Principal() string {
-	if c.Token == nil || c.HasAllRights() || slices.Contains(c.Token.Roles, kv.Root) {
-		return ""
-	}
-	return c.Token.Principal
-}
-
-// Acquire reserves one of the slots for requests that wait on the store. The caller returns it with Release.
-func (c *Caller) Acquire(limit int) error {
-	if !c.Access.InFlight.Acquire(c.Principal(), limit) {
-		return errs.Overloaded
-	}
-	return nil
-}
-
-// Release returns a slot.
-func (c *Caller) Release() { c.Access.InFlight.Release(c.Principal()) }

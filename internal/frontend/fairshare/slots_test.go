@@ -1,12 +1,10 @@
-package access
+package fairshare
 
 import (
 	"fmt"
 	"strconv"
 	"sync"
 	"testing"
-
-	"pontoon/internal/data/kv"
 )
 
 // acquireAll returns how many slots a principal gets.
@@ -41,20 +39,6 @@ func TestSlotsAreShared(t *testing.T) {
 		if n := root + acquireAll(&s, "", limit); n != limit || s.Used.Load() != int64(limit) {
 			t.Errorf("root gets %d of %d slots", n, limit)
 		}
-	}
-}
-
-// Other users cannot take the last slot from a user with the role root.
-func TestRootUserGetsLastSlot(t *testing.T) {
-	const limit = 4
-	var s Slots
-	for i := range 10 {
-		user := Caller{Token: &kv.Token{User: true, Principal: strconv.Itoa(i), Roles: []string{"app"}}}
-		acquireAll(&s, user.Principal(), limit)
-	}
-	admin := Caller{Token: &kv.Token{User: true, Principal: "admin@1", Roles: []string{kv.Root}}}
-	if !s.Acquire(admin.Principal(), limit) {
-		t.Error("the user with the role root gets no slot")
 	}
 }
 
