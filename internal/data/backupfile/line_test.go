@@ -41,13 +41,13 @@ func FuzzImportLine(f *testing.F) {
 		if json.Unmarshal(line, &loose) != nil || json.Unmarshal(line, &entry) != nil {
 			t.Fatalf("%q was accepted, but is not JSON", line)
 		}
-		if e.trailer.End != loose.End || e.trailer.Items != loose.Items || e.Delete != loose.Delete || e.Key != entry.Key ||
-			string(e.Value) != string(entry.Value) ||
+		if e.trailer.End != loose.End || e.trailer.Items != loose.Items || e.Delete != loose.Delete ||
+			e.Key != entry.Key || string(e.Value) != string(entry.Value) ||
 			e.Lease != entry.Lease || !e.Expires.Equal(entry.Expires) {
 			t.Fatalf("%q: %+v, and by encoding/json %+v, %+v", line, e, loose, entry)
 		}
-		if !e.trailer.End && (e.Key == "" || len(e.Key) > l.KeyBytes || int64(len(e.Value)) > l.ValueBytes || !e.Delete &&
-			e.Value == nil) {
+		if !e.trailer.End && (e.Key == "" || len(e.Key) > l.KeyBytes || int64(len(e.Value)) > l.ValueBytes ||
+			!e.Delete && e.Value == nil) {
 			t.Fatalf("%q: %+v", line, e)
 		}
 	})

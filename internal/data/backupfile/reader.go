@@ -135,7 +135,8 @@ func (r *Reader) Next() (Line, error) {
 		default:
 			r.totals.Items++
 			if !l.timeToLive(r.options.Backup) {
-				return l, r.json.Invalid(fmt.Sprintf("expires must be within %v, the maximum TTL of a lease", kvjson.MaxTTL))
+				problem := fmt.Sprintf("expires must be within %v, the maximum TTL of a lease", kvjson.MaxTTL)
+				return l, r.json.Invalid(problem)
 			}
 			return l, nil
 		}

@@ -20,7 +20,10 @@ func TestJSONErrorPositions(t *testing.T) {
 			switch name {
 			case "list":
 				err = r.Array(func(int) error {
-					_, err := r.Object(strictjson.Fields{"key"}, func(string) error { _, err := r.Key(false, 8); return err })
+					_, err := r.Object(strictjson.Fields{"key"}, func(string) error {
+						_, err := r.Key(false, 8)
+						return err
+					})
 					return err
 				})
 			case "n":

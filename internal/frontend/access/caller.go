@@ -390,8 +390,8 @@ func (u *rateLimit) warn(log *zap.Logger, message string, fields ...zap.Field) {
 	}
 }
 
-// Principal identifies the client for fairshare.Slots. It is empty for clients that may use all slots. These include users with
-// the role root, because a cluster that was started with etcd's flags has no root token.
+// Principal identifies the client for fairshare.Slots. It is empty for clients that may use all slots. These include
+// users with the role root, because a cluster that was started with etcd's flags has no root token.
 func (c *Caller) Principal() string {
 	if c.Token == nil || c.HasAllRights() || slices.Contains(c.Token.Roles, kv.Root) {
 		return ""

@@ -179,7 +179,8 @@ func derive(user, password, salt string) (token string, hash [sha256.Size]byte) 
 // so that the user's token remains valid.
 func (c *Caller) HashPassword(ctx context.Context, change *kv.AuthChange, password string) error {
 	if len(password) > maxPassword {
-		return &errs.Error{Err: errs.BadRequest, Detail: fmt.Sprintf("a password can have at most %d bytes", maxPassword)}
+		detail := fmt.Sprintf("a password can have at most %d bytes", maxPassword)
+		return &errs.Error{Err: errs.BadRequest, Detail: detail}
 	}
 	return c.compute(ctx, func() {
 		if user, _ := c.Access.Tokens.Token(change.User); hasPassword(&user, password) {

@@ -136,7 +136,8 @@ func (s *Server) closeStuck(from share, n int64) bool {
 		}
 	}
 	if worst == nil {
-		s.noneStuck.Store(now.Add(fairshare.ReclaimEvery).UnixNano()) // the search takes long if there are many connections
+		// The search takes long if there are many connections.
+		s.noneStuck.Store(now.Add(fairshare.ReclaimEvery).UnixNano())
 		return false
 	}
 	_ = worst.Close() // the client does not read

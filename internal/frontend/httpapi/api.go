@@ -85,7 +85,7 @@ type httpAPI struct {
 	buffers        sync.Pool // of *[]byte, for bodies
 
 	exports, imports fairshare.Slots // in progress
-	active           fairshare.Slots // connections on which tokens have active requests; with HTTP/2, each request counts
+	active           fairshare.Slots // connections with active requests of tokens; with HTTP/2, each request counts
 	streams          atomic.Int64    // HTTP/2 requests in progress (see frontend.Limits.MaxConns)
 	unidentified     fairshare.Unidentified
 	bodyStreams      fairshare.Slots // HTTP/2 requests whose body is being read

@@ -97,7 +97,8 @@ func requestLimits() []limitRow {
 		},
 		{"actions returned by `/v1/changes`", countText(maxHistory), "400"},
 		{"keys, prefixes and patterns for `/v1/changes` or `/v1/undo`", countText(maxTerms), "400"},
-		{"TTL", fmt.Sprintf("`%v` to `%vh` (%v days)", kvjson.MinTTL, kvjson.MaxTTL.Hours(), kvjson.MaxTTL.Hours()/24), "400"},
+		{"TTL", fmt.Sprintf("`%v` to `%vh` (%v days)",
+			kvjson.MinTTL, kvjson.MaxTTL.Hours(), kvjson.MaxTTL.Hours()/24), "400"},
 		{"keys listed in a lease", countText(replica.MaxLeaseKeys) + "; `key_count` counts all", "the list is truncated"},
 		{"`Idempotency-Key`", countText(kv.MaxIdempotencyKey) + " characters", "400"},
 		{
@@ -162,7 +163,8 @@ func memberLimits() []limitRow {
 		},
 		{
 			fmt.Sprintf("memory for request bodies, except the first %s of each; "+
-				"for imports in chunks, only lines above %s count", sizeText(minBodyBuffer), sizeText(backupfile.BufferSize)),
+				"for imports in chunks, only lines above %s count",
+				sizeText(minBodyBuffer), sizeText(backupfile.BufferSize)),
 			memory,
 			"429; 413 if one request alone exceeds the limit",
 		},

@@ -202,7 +202,8 @@ func TestVerifyBackup(t *testing.T) {
 			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.Body)
 		}
 	}
-	if _, err := backupfile.Verify(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
+	unreadable := io.MultiReader(strings.NewReader(a), errReader{})
+	if _, err := backupfile.Verify(unreadable); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a file that cannot be read: %v", err)
 	}
 }

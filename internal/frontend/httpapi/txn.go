@@ -119,8 +119,10 @@ var (
 	putFields = strictjson.Fields{
 		"key", "key_b64", "value", "value_b64", "ttl", "lease", "expires", "create_revision", "mod_revision", "version",
 	}
-	deleteFields = strictjson.Fields{"key", "key_b64", "prefix", "prefix_b64", "start", "start_b64", "end", "end_b64", "all"}
-	getFields    = slices.Concat(deleteFields, strictjson.Fields{"limit", "keys"})
+	deleteFields = strictjson.Fields{
+		"key", "key_b64", "prefix", "prefix_b64", "start", "start_b64", "end", "end_b64", "all",
+	}
+	getFields = slices.Concat(deleteFields, strictjson.Fields{"limit", "keys"})
 )
 
 var operators = map[string]kv.CompareOp{"=": kv.Equal, "!=": kv.NotEqual, "<": kv.Less, ">": kv.Greater}

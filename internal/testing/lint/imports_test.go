@@ -38,7 +38,8 @@ var importRules = []struct {
 		return within(from, apis...) && within(to, apis...)
 	}},
 	{"httpapi contains only HTTP, so only the root package needs it", func(from, to string) bool {
-		return to == "internal/frontend/httpapi" && from != "." && from != "internal/frontend/etcdapi" // see the rule above
+		reportedAbove := from == "internal/frontend/etcdapi"
+		return to == "internal/frontend/httpapi" && from != "." && !reportedAbove
 	}},
 	{"data, file formats and errors are independent of HTTP", func(from, to string) bool {
 		return within(to, "net/http") && within(from, "internal/data", "internal/base/strictjson", "internal/base/errs")
