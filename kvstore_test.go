@@ -36,7 +36,7 @@ import (
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/testing/cluster"
 	"pontoon/internal/testing/effort"
-	"pontoon/internal/testing/history"
+	"pontoon/internal/testing/linearizable"
 	"pontoon/internal/testing/poll"
 )
 
@@ -154,7 +154,7 @@ func TestRacingCompactions(t *testing.T) {
 func TestConditionalHistories(t *testing.T) {
 	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
 		c.leader()
-		h, up, stop := history.New(history.WholeStore), newMembersUp(c), make(chan struct{})
+		h, up, stop := linearizable.New(linearizable.WholeStore), newMembersUp(c), make(chan struct{})
 		var clients sync.WaitGroup
 		for id := range 6 {
 			clients.Go(func() { cluster.RunClient(h, id, id%2 == 0, func() cluster.Store { return up.pick().store }, stop) })

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/kv"
-	"pontoon/internal/testing/history"
+	"pontoon/internal/testing/linearizable"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // clients send requests to random members, and record the history of each key.
 type clients struct {
 	harness.Progress
-	history *history.History
+	history *linearizable.History
 	seed    uint64
 	urls    []string // in the order of the member IDs
 	via     *http.Client
@@ -45,7 +45,7 @@ const (
 
 // newClients starts clients of the members in --cluster, with the keys of a round. Each pauses between its requests.
 func newClients(s *harness.Cluster, seed uint64, round int64, pause time.Duration) *clients {
-	c := &clients{Progress: harness.Progress{T: s.T}, history: history.New(history.SharedStore), seed: seed}
+	c := &clients{Progress: harness.Progress{T: s.T}, history: linearizable.New(linearizable.SharedStore), seed: seed}
 	transport := cmp.Or(s.HTTP, harness.Web).Transport
 	c.urls, c.via = s.ClientURLs(), &http.Client{Transport: transport, Timeout: 1500 * time.Millisecond}
 	c.round.Store(round)
@@ -83,16 +83,16 @@ func (c *clients) run(ctx context.Context, id int, pause time.Duration) {
 	for i, pace := 0, time.Tick(pause); ctx.Err() == nil; i++ {
 		<-pace
 		in, headers := c.draw(r, fmt.Sprintf("%d-%d", id, i))
-		idempotent := in.Kind != history.Get && id%2 == 0
+		idempotent := in.Kind != linearizable.Get && id%2 == 0
 		if idempotent {
 			headers = append(headers, "Idempotency-Key", fmt.Sprintf("%x-%d-%d", c.seed, id, i))
 		}
-		send := func(int) (history.Response, bool) { return c.request(c.pickMember(r), in, headers...) }
+		send := func(int) (linearizable.Response, bool) { return c.request(c.pickMember(r), in, headers...) }
 		out := c.history.Call(id, in, send, func(attempt int) bool {
 			<-time.After(20 * time.Millisecond)
 			return idempotent && attempt < 200 && ctx.Err() == nil
 		})
-		if out.Known && in.Kind != history.Get {
+		if out.Known && in.Kind != linearizable.Get {
 			c.Acknowledge()
 		}
 		if out.Known && idempotent && r.IntN(4) == 0 {
@@ -106,14 +106,14 @@ func (c *clients) run(ctx context.Context, id int, pause time.Duration) {
 
 // draw returns a random request for one of the current keys, and its headers. The keys change after 32 writes of
 // unknown outcome, because each of these can double the time that it takes to check a history.
-func (c *clients) draw(r *rand.Rand, value string) (in history.Request, headers []string) {
+func (c *clients) draw(r *rand.Rand, value string) (in linearizable.Request, headers []string) {
 	key := fmt.Sprintf("r%d/k%d", c.round.Load(), c.history.Unknown()/32*historyKeys+r.IntN(historyKeys))
-	in = history.Request{Group: key, Kind: history.Put, Value: value}
+	in = linearizable.Request{Group: key, Kind: linearizable.Put, Value: value}
 	switch n, latest := r.IntN(15), c.history.Latest(key); {
 	case n < 3:
-		return history.Request{Group: key, Kind: history.Get}, nil
+		return linearizable.Request{Group: key, Kind: linearizable.Get}, nil
 	case n < 4:
-		return history.Request{Group: key, Kind: history.Delete}, nil
+		return linearizable.Request{Group: key, Kind: linearizable.Delete}, nil
 	case n < 7:
 		in.If, headers = kv.CheckAbsent, []string{"If-None-Match", "*"}
 	case n < 10 && latest.Mod > 0:
@@ -124,9 +124,9 @@ func (c *clients) draw(r *rand.Rand, value string) (in history.Request, headers 
 }
 
 // request sends one request. If its outcome is not known, notApplied reports whether it certainly had no effect.
-func (c *clients) request(member int, in history.Request, headers ...string) (out history.Response, notApplied bool) {
+func (c *clients) request(member int, in linearizable.Request, headers ...string) (out linearizable.Response, notApplied bool) {
 	p := harness.Process{URL: c.urls[member-1], HTTP: c.via}
-	method := map[history.Kind]string{history.Get: "GET", history.Put: "PUT", history.Delete: "DELETE"}[in.Kind]
+	method := map[linearizable.Kind]string{linearizable.Get: "GET", linearizable.Put: "PUT", linearizable.Delete: "DELETE"}[in.Kind]
 	a, err := p.Try(method, "/v1/kv/"+in.Group+"?timeout=1s", in.Value, headers...)
 	var dial *net.OpError
 	switch {
@@ -136,9 +136,9 @@ func (c *clients) request(member int, in history.Request, headers ...string) (ou
 	case err != nil, a.Status == http.StatusGatewayTimeout:
 		return out, false
 	case a.Status == http.StatusPreconditionFailed:
-		return history.Response{Known: true, Refused: true}, true
-	case a.Status == http.StatusNotFound && in.Kind == history.Get, a.Status/100 == 2 && in.Kind == history.Delete:
-		return history.Response{Known: true}, true
+		return linearizable.Response{Known: true, Refused: true}, true
+	case a.Status == http.StatusNotFound && in.Kind == linearizable.Get, a.Status/100 == 2 && in.Kind == linearizable.Delete:
+		return linearizable.Response{Known: true}, true
 	case a.Status/100 != 2:
 		c.T.Errorf("member %d: %s %s: %d %q", member, method, in.Group, a.Status, a.Body)
 		return out, false
@@ -150,11 +150,11 @@ func (c *clients) request(member int, in history.Request, headers ...string) (ou
 		}
 		return n
 	}
-	entry := history.Entry{Value: in.Value, Mod: number("ETag")}
-	if in.Kind == history.Get {
+	entry := linearizable.Entry{Value: in.Value, Mod: number("ETag")}
+	if in.Kind == linearizable.Get {
 		entry.Value, entry.Version = a.Body, number("Kv-Version")
 	}
-	return history.Response{Known: true, Existed: a.Status != http.StatusCreated, Entry: entry}, true
+	return linearizable.Response{Known: true, Existed: a.Status != http.StatusCreated, Entry: entry}, true
 }
 
 // verify stops the clients, reads every key once more, and checks that all histories are linearizable.
@@ -163,8 +163,8 @@ func (c *clients) verify() {
 	c.stop()
 	r := rand.New(rand.NewPCG(c.seed, historyClients))
 	for _, key := range c.history.Groups() {
-		in := history.Request{Group: key, Kind: history.Get}
-		send := func(int) (history.Response, bool) { return c.request(c.pickMember(r), in) }
+		in := linearizable.Request{Group: key, Kind: linearizable.Get}
+		send := func(int) (linearizable.Response, bool) { return c.request(c.pickMember(r), in) }
 		poll.Until(c.T, "a last read of "+key, func() bool { return c.history.Call(historyClients, in, send, nil).Known })
 	}
 	c.history.Check(c.T)

@@ -31,7 +31,7 @@ func (t *timeline) get(key string, revision int64) kv.Entry {
 }
 
 // check compares every response with the history of the store.
-func (h *history) check() {
+func (h *clientHistory) check() {
 	t := &timeline{keys: map[string][]kv.Event{}, at: map[int64][]kv.Event{}}
 	for _, m := range h.w.up() {
 		if err := m.process.machine.Data.State.Check(); err != nil {
@@ -58,7 +58,7 @@ func (h *history) check() {
 }
 
 // checkEvents checks that each event belongs to one request, which was not rejected.
-func (h *history) checkEvents(t *timeline) {
+func (h *clientHistory) checkEvents(t *timeline) {
 	writers := map[string]*request{}
 	for _, op := range h.ops {
 		for _, v := range op.writes() {
@@ -120,7 +120,7 @@ func (op *request) writes() (out []string) {
 }
 
 // checkAnswer checks that a response is correct for its revision.
-func (h *history) checkAnswer(op *request, t *timeline) {
+func (h *clientHistory) checkAnswer(op *request, t *timeline) {
 	fail := func(format string, a ...any) {
 		h.w.failf("%s of %q by client %d at %v, response at %v with revision %d: %s",
 			op.kind, op.key, op.client, op.call, op.ret, op.revision, fmt.Sprintf(format, a...))
@@ -202,7 +202,7 @@ func (h *history) checkAnswer(op *request, t *timeline) {
 }
 
 // meets reports whether the condition of a command holds. It is written independently of package kv.
-func (h *history) meets(c *kv.Command, e kv.Entry) bool {
+func (h *clientHistory) meets(c *kv.Command, e kv.Entry) bool {
 	switch c.If.Kind {
 	case kv.CheckExists:
 		return e.ModRevision != 0
@@ -219,7 +219,7 @@ func (h *history) meets(c *kv.Command, e kv.Entry) bool {
 // checkOrder checks that revisions agree with real time: a request that was sent after a response has at least the
 // revision of that response, or a later one if it changes something. Requests with an unknown outcome are found by
 // their values.
-func (h *history) checkOrder(t *timeline) {
+func (h *clientHistory) checkOrder(t *timeline) {
 	revisions := map[string]int64{}
 	for _, e := range t.events {
 		if !e.Deleted {
@@ -298,7 +298,7 @@ var registerModel = porcupine.Model{
 	Equal: func(a, b any) bool { return a == b },
 }
 
-func (h *history) checkRegisters() {
+func (h *clientHistory) checkRegisters() {
 	byKey := map[string][]porcupine.Operation{}
 	for _, op := range h.ops {
 		in, out := registerOp{}, ""

@@ -13,13 +13,13 @@ import (
 	"pontoon/internal/testing/simulation/engine"
 )
 
-// history runs the clients, and records their requests and the responses.
+// clientHistory runs the clients, and records their requests and the responses.
 //
 // Every value is written only once. So each event in the store's own history belongs to exactly one request, and each
 // response can be compared with the data at its revision. Revisions count all changes, one by one. If they also agree
 // with the order of requests in real time, the whole store is linearizable. Porcupine checks this independently for
 // some keys.
-type history struct {
+type clientHistory struct {
 	w        *world
 	rand     *engine.Rand
 	ops      []*request
@@ -63,11 +63,11 @@ type request struct {
 	span      kv.Span    // keys of a read
 }
 
-func newHistory(w *world, r *engine.Rand) *history {
-	return &history{w: w, rand: r, finals: map[uint64]int{}, shown: map[int64]time.Duration{}}
+func newClientHistory(w *world, r *engine.Rand) *clientHistory {
+	return &clientHistory{w: w, rand: r, finals: map[uint64]int{}, shown: map[int64]time.Duration{}}
 }
 
-func (h *history) begin() {
+func (h *clientHistory) begin() {
 	h.shorten()
 	for c := range h.w.prof.clients {
 		h.w.q.After(h.rand.Between(0, 500*ms), func() { h.client(c) })
@@ -80,7 +80,7 @@ func (h *history) begin() {
 }
 
 // stop stops the clients, and has every member write and read once more.
-func (h *history) stop() {
+func (h *clientHistory) stop() {
 	h.stopped = true
 	for _, m := range h.w.members {
 		h.final(m)
@@ -88,7 +88,7 @@ func (h *history) stop() {
 }
 
 // final writes and reads on member m until both succeed, unless it does not belong to the cluster in the end.
-func (h *history) final(m *member) {
+func (h *clientHistory) final(m *member) {
 	if m.gone || h.forgotten(m) {
 		delete(h.finals, m.host)
 		return
@@ -125,19 +125,19 @@ func (h *history) final(m *member) {
 }
 
 // forgotten reports whether m was removed, but cannot learn this, because all members that it knows have left.
-func (h *history) forgotten(m *member) bool {
+func (h *clientHistory) forgotten(m *member) bool {
 	return m.process != nil && !slices.ContainsFunc(h.w.up(), func(o *member) bool {
 		return o != m && (o.process.table().Index(m.id) >= 0 || m.process.table().IDByURL(o.url) != 0)
 	}) && len(h.w.up()) > 1
 }
 
 // isMember reports whether a running member has the URL of m in its table.
-func (h *history) isMember(m *member) bool {
+func (h *clientHistory) isMember(m *member) bool {
 	return slices.ContainsFunc(h.w.up(), func(o *member) bool { return o.process.table().IDByURL(m.url) != 0 })
 }
 
 // unsettled returns what the clients are still waiting for, or "" if there is nothing.
-func (h *history) unsettled() string {
+func (h *clientHistory) unsettled() string {
 	for _, m := range h.w.members {
 		if n, ok := h.finals[m.host]; ok {
 			return fmt.Sprintf("member %d has not %s", m.id, []string{"", "read", "written"}[n])
@@ -164,13 +164,13 @@ func (h *history) unsettled() string {
 	return ""
 }
 
-func (h *history) value() []byte {
+func (h *clientHistory) value() []byte {
 	h.values++
 	return []byte(fmt.Sprintf("v%d", h.values))
 }
 
 // client sends random requests, one after the other.
-func (h *history) client(c int) {
+func (h *clientHistory) client(c int) {
 	if h.stopped {
 		return
 	}
@@ -235,7 +235,7 @@ func (h *history) client(c int) {
 
 // readEarly reads from a process that has just started or become the leader, when it may not know enough to respond
 // yet.
-func (h *history) readEarly(p *process) {
+func (h *clientHistory) readEarly(p *process) {
 	if h.stopped || p.member.process != p || h.rand.Chance(0.3) {
 		return
 	}
@@ -244,7 +244,7 @@ func (h *history) readEarly(p *process) {
 }
 
 // readDuring reads from a member, every few milliseconds, until a point in time.
-func (h *history) readDuring(m *member, until time.Duration) {
+func (h *clientHistory) readDuring(m *member, until time.Duration) {
 	if h.stopped || h.w.q.Now() > until {
 		return
 	}
@@ -254,14 +254,14 @@ func (h *history) readDuring(m *member, until time.Duration) {
 	h.w.q.After(h.rand.Between(ms, 50*ms), func() { h.readDuring(m, until) })
 }
 
-func (h *history) write(client int, kind, key string, cmd *kv.Command) *request {
+func (h *clientHistory) write(client int, kind, key string, cmd *kv.Command) *request {
 	op := &request{client: client, kind: kind, key: key, cmd: cmd, call: h.w.q.Now()}
 	h.ops = append(h.ops, op)
 	return op
 }
 
 // transact sends a transaction: if a key has not changed since a random revision, it writes two keys, otherwise one.
-func (h *history) transact(p *process, client int, key func(string) string, timeout time.Duration, done func(error)) {
+func (h *clientHistory) transact(p *process, client int, key func(string) string, timeout time.Duration, done func(error)) {
 	a := key("k/")
 	value := h.value()
 	cmp := kv.Compare{Key: a, Target: kv.TargetModRevision, Op: kv.Less, Number: 1 + h.rand.Int64N(h.lastRev+1)}
@@ -272,7 +272,7 @@ func (h *history) transact(p *process, client int, key func(string) string, time
 }
 
 // bulk imports many keys, or deletes all of them.
-func (h *history) bulk(p *process, client int, timeout time.Duration, done func(error)) {
+func (h *clientHistory) bulk(p *process, client int, timeout time.Duration, done func(error)) {
 	if h.rand.Chance(0.3) {
 		op := h.write(client, "delete range", "r/", &kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("r/")})
 		h.propose(p, op, timeout, done)
@@ -287,7 +287,7 @@ func (h *history) bulk(p *process, client int, timeout time.Duration, done func(
 }
 
 // once repeats a write with an idempotency key, on random members, until its outcome is known.
-func (h *history) once(client, try int, op *request, next func()) {
+func (h *clientHistory) once(client, try int, op *request, next func()) {
 	if op.cmd == nil {
 		value := h.value()
 		op.cmd = &kv.Command{
@@ -328,7 +328,7 @@ func (h *history) once(client, try int, op *request, next func()) {
 var errConnectionLost = errors.New("the connection was lost")
 
 // propose does what kvstore.Propose does, without waiting. It records the result, and then calls done.
-func (h *history) propose(p *process, op *request, timeout time.Duration, done func(error)) {
+func (h *clientHistory) propose(p *process, op *request, timeout time.Duration, done func(error)) {
 	over := false
 	end := func(r kv.Result, err error) {
 		if over {
@@ -373,7 +373,7 @@ func (h *history) propose(p *process, op *request, timeout time.Duration, done f
 }
 
 // later calls f after d, or when a pause of the process has ended, if the process still exists.
-func (h *history) later(p *process, d time.Duration, f func()) {
+func (h *clientHistory) later(p *process, d time.Duration, f func()) {
 	h.w.q.After(d, func() {
 		switch {
 		case p.member.process != p:
@@ -386,7 +386,7 @@ func (h *history) later(p *process, d time.Duration, f func()) {
 }
 
 // settle records the result of a write. Every error except errs.CommitTimeout promises that it never takes effect.
-func (h *history) settle(op *request, r kv.Result, err error) {
+func (h *clientHistory) settle(op *request, r kv.Result, err error) {
 	switch {
 	case err == nil:
 		if r.Duplicate {
@@ -409,7 +409,7 @@ func (h *history) settle(op *request, r kv.Result, err error) {
 
 // linearize does what raftNode.linearize does, without waiting. It checks that the data then includes everything that
 // was committed before.
-func (h *history) linearize(p *process, timeout time.Duration, done func(error), renew ...int64) {
+func (h *clientHistory) linearize(p *process, timeout time.Duration, done func(error), renew ...int64) {
 	committed := h.w.invariants.lastCommit()
 	b := p.node.Linearize(renew...)
 	h.w.wake(p)
@@ -440,7 +440,7 @@ func (h *history) linearize(p *process, timeout time.Duration, done func(error),
 }
 
 // read reads a span of keys.
-func (h *history) read(p *process, client int, kind string, span kv.Span, o frontend.ReadOptions,
+func (h *clientHistory) read(p *process, client int, kind string, span kv.Span, o frontend.ReadOptions,
 	timeout time.Duration, done func(error)) {
 	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
 	look := func(err error) {
@@ -490,7 +490,7 @@ type lease struct {
 	gone      bool
 }
 
-func (h *history) putTTL(p *process, client int, timeout time.Duration, done func(error)) {
+func (h *clientHistory) putTTL(p *process, client int, timeout time.Duration, done func(error)) {
 	value := h.value()
 	l := &lease{key: "t/" + string(value), ttl: h.rand.Between(50*ms, 3*time.Second).Truncate(ms)}
 	op := h.write(client, "put with ttl", l.key, &kv.Command{Op: kv.OpPut, Key: l.key, Value: value, TTL: l.ttl})
@@ -506,7 +506,7 @@ func (h *history) putTTL(p *process, client int, timeout time.Duration, done fun
 }
 
 // grant creates a lease, attaches a key, and keeps it alive for a while.
-func (h *history) grant(p *process, client int, next func()) {
+func (h *clientHistory) grant(p *process, client int, next func()) {
 	l := &lease{ttl: h.rand.Between(300*ms, 3*time.Second).Truncate(ms)}
 	op := h.write(client, "grant", "", &kv.Command{Op: kv.OpGrant, TTL: l.ttl})
 	if unique := int64(len(h.ops)); unique%2 == 0 {
@@ -535,7 +535,7 @@ func (h *history) grant(p *process, client int, next func()) {
 	})
 }
 
-func (h *history) keepAlive(l *lease, id int64, client, times int) {
+func (h *clientHistory) keepAlive(l *lease, id int64, client, times int) {
 	if times == 0 || h.stopped {
 		return
 	}
@@ -560,7 +560,7 @@ func (h *history) keepAlive(l *lease, id int64, client, times int) {
 }
 
 // onAny proposes on a random member, which may keep a lease alive without a log entry, as in kvstore.Propose.
-func (h *history) onAny(op *request, timeout time.Duration, done func(error)) {
+func (h *clientHistory) onAny(op *request, timeout time.Duration, done func(error)) {
 	up := h.w.up()
 	if len(up) == 0 {
 		op.outcome = outcomeNotApplied
@@ -597,7 +597,7 @@ type termSpan struct {
 }
 
 // entryCreated is called when the first disk has a log entry.
-func (h *history) entryCreated(term uint64) {
+func (h *clientHistory) entryCreated(term uint64) {
 	now := h.w.q.Now()
 	i := slices.IndexFunc(h.terms, func(s termSpan) bool { return s.term == term })
 	if i < 0 {
@@ -609,7 +609,7 @@ func (h *history) entryCreated(term uint64) {
 
 // tooEarly reports whether a lease must still exist, even according to the fastest clock. The time without a leader
 // does not count toward its TTL, nor does the first second of a leader that was elected after the lease was created.
-func (h *history) tooEarly(l *lease) bool {
+func (h *clientHistory) tooEarly(l *lease) bool {
 	counted, created := time.Duration(0), l.granted
 	if l.rev > 0 {
 		created = h.shown[l.rev]
@@ -627,7 +627,7 @@ func (h *history) tooEarly(l *lease) bool {
 // checkExpired checks that no lease exists for more than a second after its TTL has passed on the slowest clock.
 // After the faults, the cluster has half of healthyFor to elect a leader. A new leader may need a second to commit its
 // first entry, and the second after that does not count toward the TTL.
-func (h *history) checkExpired() {
+func (h *clientHistory) checkExpired() {
 	countsFrom := max(h.w.healAt+healthyFor/2, h.terms[len(h.terms)-1].from+2*time.Second)
 	for _, l := range h.leases {
 		slowest := time.Duration(float64(l.ttl) / (1 - h.w.prof.rates))
@@ -639,7 +639,7 @@ func (h *history) checkExpired() {
 }
 
 // checkLeases checks the leases in the data of a process after it has applied entries.
-func (h *history) checkLeases(p *process) {
+func (h *clientHistory) checkLeases(p *process) {
 	for top := int64(p.machine.Shared.Revision.At()); h.newest < top; {
 		h.newest++
 		h.shown[h.newest] = h.w.q.Now()
@@ -662,7 +662,7 @@ func (h *history) checkLeases(p *process) {
 
 // watcher is a client that watches keys, and resumes on another member after an interruption.
 type watcher struct {
-	h         *history
+	h         *clientHistory
 	id        int
 	filter    watch.Filter
 	started   bool

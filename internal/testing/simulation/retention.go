@@ -18,7 +18,7 @@ import (
 var historyLimits = kv.HistoryLimits{Total: 1 << 40, Block: 4800, Recent: 600}
 
 // shorten keeps proposing commands that move events to the archive or drop them.
-func (h *history) shorten() {
+func (h *clientHistory) shorten() {
 	if h.stopped {
 		return
 	}
@@ -40,7 +40,7 @@ func (h *history) shorten() {
 }
 
 // deliveredToAll returns the revision up to which no watcher needs the history anymore.
-func (h *history) deliveredToAll() int64 {
+func (h *clientHistory) deliveredToAll() int64 {
 	revision := h.lastRev
 	for _, x := range h.watchers {
 		revision = min(revision, x.delivered)
@@ -49,7 +49,7 @@ func (h *history) deliveredToAll() int64 {
 }
 
 // recordEvents records the events that a process is the first to apply.
-func (h *history) recordEvents(p *process) {
+func (h *clientHistory) recordEvents(p *process) {
 	from := int64(1)
 	if n := len(h.events); n > 0 {
 		from = h.events[n-1].Revision + 1
@@ -62,7 +62,7 @@ func eventsFrom(h kv.History, from int64) []kv.Event {
 }
 
 // checkCompacted checks that a read of a revision fails because of a compaction only if there was one.
-func (h *history) checkCompacted(revision int64, err error) {
+func (h *clientHistory) checkCompacted(revision int64, err error) {
 	if _, ok := errors.AsType[*errs.CompactedError](err); !ok {
 		return
 	}
@@ -73,7 +73,7 @@ func (h *history) checkCompacted(revision int64, err error) {
 }
 
 // checkRetained checks that a process has exactly the events that were not compacted.
-func (h *history) checkRetained(p *process) {
+func (h *clientHistory) checkRetained(p *process) {
 	retained := p.machine.Data.State.History()
 	if dropped := retained.Compacted(); dropped > 0 {
 		if dropped >= h.compacted {

@@ -44,7 +44,7 @@ type world struct {
 	removed    map[uint64]uint64    // member → index of its removal
 	tables     map[uint64]string    // index of a membership change → member table
 	newest     membership.Applied   // the last membership change that any member has applied
-	history    *history
+	history    *clientHistory
 	invariants *invariants
 	guarantee
 }
@@ -77,7 +77,7 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 		guarantee: guarantee{written: map[uint64]int{}, used: map[uint64]lineage{}},
 	}
 	w.trace.All = all
-	w.history = newHistory(w, r.Fork())
+	w.history = newClientHistory(w, r.Fork())
 	w.versions = r.Fork()
 	w.invariants = newInvariants(w)
 	w.net.Drop = w.prof.drop

@@ -1,6 +1,6 @@
-// Package history records the requests of concurrent clients and their responses, and checks that they are
-// linearizable.
-package history
+// Package linearizable records the requests of concurrent clients and their responses, and checks that they
+// are linearizable.
+package linearizable
 
 import (
 	"maps"
