@@ -8,6 +8,8 @@ import (
 	"sort"
 
 	"github.com/cespare/xxhash/v2"
+
+	"pontoon/internal/data/codec"
 )
 
 // Most changes modify only a few bytes of a large value. So the older part of the history is stored in blocks,
@@ -142,10 +144,10 @@ func (b *block) hash() uint64 {
 }
 
 // tailHash returns the hash of the tail as it was written, even if a memory error has changed it since.
-func (b *block) tailHash() uint64 { return fold(b.tailSum.Sum64(), uint64(b.tail.revision)) }
+func (b *block) tailHash() uint64 { return codec.Fold(b.tailSum.Sum64(), uint64(b.tail.revision)) }
 
 func (t *blockTotals) hash() uint64 {
-	return fold(0, uint64(t.last), uint64(t.events), uint64(t.baseBytes), uint64(t.deletedBytes), uint64(t.peakData))
+	return codec.Fold(0, uint64(t.last), uint64(t.events), uint64(t.baseBytes), uint64(t.deletedBytes), uint64(t.peakData))
 }
 
 // hashAuthors returns the sum of the hashes of the names, modulo 2^64.
@@ -156,7 +158,7 @@ func hashAuthors(names []string) (sum uint64) {
 	return sum
 }
 
-func (p *page) hash() uint64 { return fold(xxhash.Sum64(p.events), uint64(p.revision)) }
+func (p *page) hash() uint64 { return codec.Fold(xxhash.Sum64(p.events), uint64(p.revision)) }
 
 // page returns a page by number. The last one is the tail.
 func (b *block) page(i int) *page {
@@ -197,7 +199,7 @@ func (b *block) add(e *event) {
 	}
 
 	start := len(b.tail.events)
-	b.tail.events = appendNumbers(b.tail.events, int(e.revision-b.tail.revision), key, author, distance, length)
+	b.tail.events = codec.AppendNumbers(b.tail.events, int(e.revision-b.tail.revision), key, author, distance, length)
 	b.tail.events = append(b.tail.events, difference...)
 	added := b.tail.events[start:]
 	b.eventBytes += int64(len(added))
@@ -261,7 +263,7 @@ func (b *block) keyNumber(r record) int {
 func (b *block) read(at int) (e packedEvent, next int) {
 	p := b.page(at / pageSize)
 	var header [5]int // see page for the format
-	rest := readNumbers(p.events[at%pageSize:], header[:])
+	rest := codec.ReadNumbers(p.events[at%pageSize:], header[:])
 	distance := header[3]
 	length := header[4]
 
@@ -389,7 +391,7 @@ func (b *block) isPermanent(key, at int) bool {
 	e := b.version(key, at)
 	var n [3]int64 // see appendDifference
 	if len(e.difference) > 0 {
-		readNumbers(e.difference, n[:])
+		codec.ReadNumbers(e.difference, n[:])
 	}
 	if lease := n[2]; lease != 0 {
 		return lease == 1
@@ -426,7 +428,7 @@ func appendDifference(dst []byte, base, next record) []byte {
 	if after.Lease != before.Lease {
 		lease = 1 + after.Lease
 	}
-	dst = appendNumbers(dst, age, version, lease)
+	dst = codec.AppendNumbers(dst, age, version, lease)
 	return appendPatch(dst, before.Value, after.Value)
 }
 
@@ -440,7 +442,7 @@ func patchedEntry(buffer []byte, base record, revision int64, difference []byte)
 	}
 
 	var n [3]int64
-	patch := readNumbers(difference, n[:])
+	patch := codec.ReadNumbers(difference, n[:])
 	age := n[0] // these three are encoded as appendDifference describes
 	version := n[1]
 	lease := n[2]

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pontoon/internal/data/codec"
 )
 
 // readBlock reads a snapshot with correct checksums, whose archive has one page with two events for revisions 2 and 3.
@@ -23,10 +25,10 @@ func readBlock(t *testing.T, events []byte) (*State, error) {
 
 	// WriteSnapshot needs valid events, so replace its last two parts afterward.
 	parts := split(snapshot(t, nil, withEvents(validEvents)))
-	var encodedPage, encodedHash coder
+	var encodedPage, encodedHash codec.Coder
 	(&page{2, events}).code(&encodedPage)
 	new(digest(withEvents(events).Hash())).code(&encodedHash)
-	parts = append(parts[:len(parts)-2], part(partPage, encodedPage.b...), part(partHash, encodedHash.b...))
+	parts = append(parts[:len(parts)-2], part(partPage, encodedPage.Encoded()...), part(partHash, encodedHash.Encoded()...))
 
 	_, s, err := ReadSnapshot(bytes.NewReader(forge(parts[0], parts[1:]...)))
 	return s, err
@@ -54,7 +56,7 @@ func TestInvalidBlocks(t *testing.T) {
 		"link into the previous event": with(15, 3),
 		"deleted twice":                {0, 0, 0, 0, 0, 1, 0, 0, 5, 0},
 	} {
-		if _, err := readBlock(t, events); !errors.Is(err, ErrCorrupt) {
+		if _, err := readBlock(t, events); !errors.Is(err, codec.ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -81,7 +83,7 @@ func TestEventOfUnknownKey(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("k", "v"))
 	s.history.events[0].next = pivot("unknown")
-	if _, _, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s))); !errors.Is(err, ErrCorrupt) {
+	if _, _, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s))); !errors.Is(err, codec.ErrCorrupt) {
 		t.Errorf("got %v", err)
 	}
 }

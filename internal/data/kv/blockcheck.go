@@ -3,6 +3,8 @@ package kv
 import (
 	"fmt"
 	"slices"
+
+	"pontoon/internal/data/codec"
 )
 
 // check verifies an archive from a snapshot of the given revision. Checksums only show that the archive has not changed
@@ -12,7 +14,7 @@ func (a *archive) check(revision int64) error {
 	for i := range a.len() {
 		b := a.block(i)
 		if b.first <= last || b.last > revision || !b.isValid() {
-			return fmt.Errorf("invalid history for revisions %d to %d: %w", b.first, b.last, ErrCorrupt)
+			return fmt.Errorf("invalid history for revisions %d to %d: %w", b.first, b.last, codec.ErrCorrupt)
 		}
 		last = b.last
 	}
@@ -49,12 +51,12 @@ func (b *block) isValid() bool {
 
 // startsWithEvent reports whether b starts with a complete event, in the format of a page.
 func startsWithEvent(b []byte) bool {
-	in := coder{b: b, reading: true}
+	in := codec.Decoder(b)
 	var length uint64 // the last of five numbers
 	for range 5 {
-		number(&in, &length)
+		codec.Number(&in, &length)
 	}
-	return in.err == nil && length <= 1+uint64(len(in.b))
+	return in.Err() == nil && length <= 1+uint64(in.Remaining())
 }
 
 // canUnpack reports whether an event deletes a key that exists, or has a valid difference.
@@ -71,20 +73,20 @@ func (b *block) canUnpack(e *packedEvent) bool {
 
 // isDifference reports whether b has the format of appendDifference, and its patch fits the value of base.
 func isDifference(base record, b []byte) bool {
-	in := coder{b: b, reading: true}
+	in := codec.Decoder(b)
 	for range 3 { // age, version and lease
-		number(&in, new(uint64))
+		codec.Number(&in, new(uint64))
 	}
-	for left := uint64(len(base.entry().Value)); len(in.b) > 0; {
+	for left := uint64(len(base.entry().Value)); in.Remaining() > 0; {
 		var keep, skip uint64
 		var added []byte
-		number(&in, &keep)
-		number(&in, &skip)
-		in.bytes(&added)
+		codec.Number(&in, &keep)
+		codec.Number(&in, &skip)
+		in.Bytes(&added)
 		if keep > left || skip > left-keep {
 			return false
 		}
 		left -= keep + skip
 	}
-	return in.err == nil
+	return in.Err() == nil
 }

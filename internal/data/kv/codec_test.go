@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"pontoon/internal/data/codec"
 )
 
 // A golden file was written by the version in its name. It is created once and never changes,
@@ -256,7 +258,7 @@ func TestDecodeBatchReusesMemory(t *testing.T) {
 }
 
 func isFormatError(err error) bool {
-	return errors.Is(err, ErrCorrupt) || errors.Is(err, ErrUnknownVersion)
+	return errors.Is(err, codec.ErrCorrupt) || errors.Is(err, codec.ErrUnknownVersion)
 }
 
 func TestBatchDamage(t *testing.T) {
@@ -300,32 +302,32 @@ func TestDecodeBatchErrors(t *testing.T) {
 		data []byte
 		want error
 	}{
-		{"empty", nil, ErrCorrupt},
-		{"truncated header", []byte{1, 0, 0}, ErrCorrupt},
-		{"version 0", []byte{0, 0, 0, 0, 0, 0, 0, 0, 0}, ErrUnknownVersion},
-		{"version 2", []byte{2, 0, 0, 0, 0, 0, 0, 0, 0}, ErrUnknownVersion},
-		{"no batch", sealed(), ErrCorrupt},
-		{"no number of commands", sealed(0, 0, 0), ErrCorrupt},
-		{"a missing command", sealed(0, 0, 0, 2, 7, 1, 0, 0, 0, 0, 0), ErrCorrupt},
-		{"an extra command", sealed(0, 0, 0, 1, 7, 1, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0), ErrCorrupt},
-		{"trailing byte", sealed(0, 0, 0, 1, 7, 1, 0, 0, 0, 0, 0, 0), ErrCorrupt},
-		{"huge number of commands", sealed(0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x7f), ErrCorrupt},
-		{"number of 65 bits", sealed(0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0, 0), ErrCorrupt},
-		{"number with extra bytes", sealed(0x81, 0, 0, 1, 0), ErrCorrupt},
-		{"truncated number", sealed(0, 0, 0, 0x80), ErrCorrupt},
-		{"invalid boolean", sealed(0, 0, 0, 1, 7, 1, 0, 0, 0, 0, 2), ErrCorrupt},
-		{"node without seq", sealed(1, 1, 0, 0), ErrCorrupt},
-		{"op 0", sealed(0, 0, 0, 1, 0, 1, 0, 0), ErrUnknownVersion},
-		{"op 9, which is for transactions", sealed(0, 0, 0, 1, 9, 0, 0, 0), ErrUnknownVersion},
-		{"op 99", sealed(0, 0, 0, 1, 99, 1, 0, 0), ErrUnknownVersion},
+		{"empty", nil, codec.ErrCorrupt},
+		{"truncated header", []byte{1, 0, 0}, codec.ErrCorrupt},
+		{"version 0", []byte{0, 0, 0, 0, 0, 0, 0, 0, 0}, codec.ErrUnknownVersion},
+		{"version 2", []byte{2, 0, 0, 0, 0, 0, 0, 0, 0}, codec.ErrUnknownVersion},
+		{"no batch", sealed(), codec.ErrCorrupt},
+		{"no number of commands", sealed(0, 0, 0), codec.ErrCorrupt},
+		{"a missing command", sealed(0, 0, 0, 2, 7, 1, 0, 0, 0, 0, 0), codec.ErrCorrupt},
+		{"an extra command", sealed(0, 0, 0, 1, 7, 1, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0), codec.ErrCorrupt},
+		{"trailing byte", sealed(0, 0, 0, 1, 7, 1, 0, 0, 0, 0, 0, 0), codec.ErrCorrupt},
+		{"huge number of commands", sealed(0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x7f), codec.ErrCorrupt},
+		{"number of 65 bits", sealed(0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0, 0), codec.ErrCorrupt},
+		{"number with extra bytes", sealed(0x81, 0, 0, 1, 0), codec.ErrCorrupt},
+		{"truncated number", sealed(0, 0, 0, 0x80), codec.ErrCorrupt},
+		{"invalid boolean", sealed(0, 0, 0, 1, 7, 1, 0, 0, 0, 0, 2), codec.ErrCorrupt},
+		{"node without seq", sealed(1, 1, 0, 0), codec.ErrCorrupt},
+		{"op 0", sealed(0, 0, 0, 1, 0, 1, 0, 0), codec.ErrUnknownVersion},
+		{"op 9, which is for transactions", sealed(0, 0, 0, 1, 9, 0, 0, 0), codec.ErrUnknownVersion},
+		{"op 99", sealed(0, 0, 0, 1, 99, 1, 0, 0), codec.ErrUnknownVersion},
 		{"endlessly nested transactions", sealed(
 			append([]byte{0, 0, 0, 1}, bytes.Repeat([]byte{4, 0, 0, 0, 1}, 1000)...)...,
-		), ErrCorrupt},
-		{"a delete in a transaction", sealed(0, 0, 0, 1, 4, 1, 0, 0, 0, 1, 2, 1, 'a', 0, 0, 0), ErrUnknownVersion},
-		{"key longer than the rest", sealed(0, 0, 0, 1, 2, 9, 'a', 0, 0, 0), ErrCorrupt},
-		{"key too long", encode(Batch{Commands: []Command{del(long)}}), ErrCorrupt},
-		{"a TTL that overflows", sealed(0, 0, 0, 1, 5, 0xe8, 0x87, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 4, 0, 0), ErrCorrupt},
-		{"a missing checksum", sealed(0, 0, 0, 1, 10, 0), ErrCorrupt},
+		), codec.ErrCorrupt},
+		{"a delete in a transaction", sealed(0, 0, 0, 1, 4, 1, 0, 0, 0, 1, 2, 1, 'a', 0, 0, 0), codec.ErrUnknownVersion},
+		{"key longer than the rest", sealed(0, 0, 0, 1, 2, 9, 'a', 0, 0, 0), codec.ErrCorrupt},
+		{"key too long", encode(Batch{Commands: []Command{del(long)}}), codec.ErrCorrupt},
+		{"a TTL that overflows", sealed(0, 0, 0, 1, 5, 0xe8, 0x87, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 4, 0, 0), codec.ErrCorrupt},
+		{"a missing checksum", sealed(0, 0, 0, 1, 10, 0), codec.ErrCorrupt},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -595,15 +597,15 @@ func goldenResults() []Result {
 }
 
 func encodeResult(r *Result) []byte {
-	var out coder
+	var out codec.Coder
 	r.code(&out)
-	return out.b
+	return out.Encoded()
 }
 
 func decodeResult(b []byte) (r Result, err error) {
-	in := coder{b: b, reading: true}
+	in := codec.Decoder(b)
 	r.code(&in)
-	return r, in.end()
+	return r, in.End()
 }
 
 func TestResultRoundTrip(t *testing.T) {
@@ -621,7 +623,7 @@ func TestResultDamage(t *testing.T) {
 	for i, r := range goldenResults() {
 		b := encodeResult(&r)
 		for j := range b {
-			if _, err := decodeResult(b[:j]); !errors.Is(err, ErrCorrupt) {
+			if _, err := decodeResult(b[:j]); !errors.Is(err, codec.ErrCorrupt) {
 				t.Errorf("%d, truncated to %d bytes: %v", i, j, err)
 			}
 			for bit := range 8 {
@@ -630,7 +632,7 @@ func TestResultDamage(t *testing.T) {
 				b[j] ^= 1 << bit
 			}
 		}
-		if _, err := decodeResult(append(b, 0)); !errors.Is(err, ErrCorrupt) {
+		if _, err := decodeResult(append(b, 0)); !errors.Is(err, codec.ErrCorrupt) {
 			t.Errorf("%d, with an extra byte: %v", i, err)
 		}
 	}

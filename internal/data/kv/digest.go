@@ -4,6 +4,8 @@ import (
 	"errors"
 
 	"github.com/cespare/xxhash/v2"
+
+	"pontoon/internal/data/codec"
 )
 
 // Replicas compare their states at checkpoints, which are certain positions in the log. Checkpoint
@@ -51,7 +53,7 @@ func (b *Batch) Checksum() (sum Checksum, ok bool) {
 // there was no checkpoint since this state was created or read: then results are missing from the
 // checksum, and it must not be compared.
 func (s *State) Checkpoint(index uint64) (sum uint64, whole bool) {
-	sum = fold(s.Hash(), s.trace)
+	sum = codec.Fold(s.Hash(), s.trace)
 	whole = s.hadCheckpoint
 	s.applied = index
 	s.trace = 0
@@ -62,11 +64,11 @@ func (s *State) Checkpoint(index uint64) (sum uint64, whole bool) {
 // traceResult adds a result to the trace.
 func (s *State) traceResult(r *Result) {
 	out := &s.traceCoder
-	out.b = out.b[:0]
+	out.Reset()
 	r.code(out)
-	s.trace = fold(s.trace, xxhash.Sum64(out.b))
-	if len(out.b) > maxReusedTrace {
-		out.b = nil
+	s.trace = codec.Fold(s.trace, xxhash.Sum64(out.Encoded()))
+	if len(out.Encoded()) > maxReusedTrace {
+		*out = codec.Coder{}
 	}
 }
 
@@ -74,8 +76,8 @@ func (s *State) traceResult(r *Result) {
 const maxReusedTrace = 64 << 10
 
 // hashOf returns the hash of the encoding of x.
-func hashOf(x interface{ code(*coder) }) uint64 {
-	var out coder
+func hashOf(x interface{ code(*codec.Coder) }) uint64 {
+	var out codec.Coder
 	x.code(&out)
-	return xxhash.Sum64(out.b)
+	return xxhash.Sum64(out.Encoded())
 }

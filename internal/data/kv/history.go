@@ -8,6 +8,8 @@ import (
 	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
+
+	"pontoon/internal/data/codec"
 )
 
 // event is one change of one key. At most one of its records is empty. It shares them with the
@@ -28,7 +30,7 @@ func (e *event) size() int64 { return 64 + int64(len(e.prev)) }
 // checksum excludes next, because that is either prev of the key's following event, or the current
 // entry.
 func (e *event) checksum() uint64 {
-	return fold(e.prev.hash(), uint64(e.revision), xxhash.Sum64String(e.author))
+	return codec.Fold(e.prev.hash(), uint64(e.revision), xxhash.Sum64String(e.author))
 }
 
 // history has the latest events, in ascending order of revision and key. It is complete for all

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"pontoon/internal/data/codec"
 )
 
 // Limits of what is stored for idempotency keys.
@@ -30,12 +32,12 @@ type storedResult struct {
 	result   string // encoded by Result.code, to have a single allocation of known size
 }
 
-func (r *storedResult) code(c *coder) {
+func (r *storedResult) code(c *codec.Coder) {
 	r.id.code(c)
-	number(c, &r.class)
-	number(c, &r.deadline)
-	number(c, &r.index)
-	c.string(&r.result)
+	codec.Number(c, &r.class)
+	codec.Number(c, &r.deadline)
+	codec.Number(c, &r.index)
+	c.String(&r.result)
 }
 
 // size returns the number of bytes that the result adds to idempotencyTable.bytes.
@@ -174,9 +176,9 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 		return r
 	}
 
-	var out coder
+	var out codec.Coder
 	r.code(&out)
-	table.add(storedResult{id: id, class: class, index: index, result: string(out.b)})
+	table.add(storedResult{id: id, class: class, index: index, result: string(out.Encoded())})
 	r.Window = MinRetention[class]
 	return r
 }
@@ -188,9 +190,9 @@ func (s *State) replay(c *Command, stored *storedResult) Result {
 	}
 
 	var r Result
-	in := coder{b: []byte(stored.result), reading: true}
+	in := codec.Decoder([]byte(stored.result))
 	r.code(&in)
-	if err := in.end(); err != nil {
+	if err := in.End(); err != nil {
 		// panic: memory that only this package writes is corrupt, so any result could be wrong.
 		panic("kv: a stored result in memory is corrupt: " + err.Error())
 	}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"pontoon/internal/data/codec"
 )
 
 // maxAdvanceKeys limits how many leases one clock advance starts, and how many keys it deletes, so that the log is not
@@ -36,15 +38,15 @@ type lease struct {
 	keys     int    // number of attached keys; not encoded, because it follows from the entries
 }
 
-func (l *lease) code(c *coder) {
-	number(c, &l.id)
-	number(c, &l.ttl)
-	number(c, &l.deadline)
-	number(c, &l.index)
-	number(c, &l.expires)
-	c.bool(&l.implicit)
-	c.string(&l.by)
-	number(c, &l.epoch)
+func (l *lease) code(c *codec.Coder) {
+	codec.Number(c, &l.id)
+	codec.Number(c, &l.ttl)
+	codec.Number(c, &l.deadline)
+	codec.Number(c, &l.index)
+	codec.Number(c, &l.expires)
+	c.Bool(&l.implicit)
+	c.String(&l.by)
+	codec.Number(c, &l.epoch)
 }
 
 // leases are all leases of a state.

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"pontoon/internal/data/codec"
 )
 
 // Limits are the quota of a token. They restrict how much can be stored under the prefixes that the token may write,
@@ -26,9 +28,9 @@ func (l Limits) exceeded(before, after Usage, margin int64) bool {
 	return tooManyBytes || tooManyKeys
 }
 
-func (l *Limits) code(c *coder) {
-	number(c, &l.Bytes)
-	number(c, &l.Keys)
+func (l *Limits) code(c *codec.Coder) {
+	codec.Number(c, &l.Bytes)
+	codec.Number(c, &l.Keys)
 }
 
 func (l *Limits) validate() error {

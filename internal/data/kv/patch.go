@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 	"math/bits"
+
+	"pontoon/internal/data/codec"
 )
 
 // minMatch is the number of equal bytes that are worth an interruption of the new bytes in a patch.
@@ -23,7 +25,7 @@ func appendPatch(dst, old, next []byte) []byte {
 			return dst
 		}
 		skip, add := nextMatch(old, next)
-		dst = appendNumbers(dst, same, skip, add)
+		dst = codec.AppendNumbers(dst, same, skip, add)
 		dst = append(dst, next[:add]...)
 		old = old[skip:]
 		next = next[add:]
@@ -75,7 +77,7 @@ func commonPrefix(a, b []byte) (n int) {
 func appendPatched(dst, old, patch []byte) []byte {
 	for len(patch) > 0 {
 		var n [3]int
-		patch = readNumbers(patch, n[:])
+		patch = codec.ReadNumbers(patch, n[:])
 		keep := n[0]
 		skip := n[1]
 		add := n[2]

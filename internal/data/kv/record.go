@@ -3,12 +3,13 @@ package kv
 import (
 	"encoding/binary"
 	"fmt"
-	"math/bits"
 	"sort"
 	"strings"
 	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
+
+	"pontoon/internal/data/codec"
 )
 
 // record is the encoding of an entry in the state and in snapshots, as one immutable string. So an
@@ -30,7 +31,7 @@ const noRecord record = ""
 func newRecord(e *Entry) record {
 	var front, numbers [4 * binary.MaxVarintLen64]byte
 	size := binary.PutUvarint(front[:], uint64(len(e.Key)))
-	n := appendNumbers(numbers[:0], e.ModRevision, e.ModRevision-e.CreateRevision, e.Version, e.Lease)
+	n := codec.AppendNumbers(numbers[:0], e.ModRevision, e.ModRevision-e.CreateRevision, e.Version, e.Lease)
 
 	var b strings.Builder
 	b.Grow(size + len(e.Key) + len(n) + len(e.Value))
@@ -51,12 +52,12 @@ func readRecord(b []byte) (record, error) {
 
 // checkRecord returns an error if b is not a valid encoding of a record.
 func checkRecord(b []byte) error {
-	in := coder{b: b, reading: true}
+	in := codec.Decoder(b)
 	var key []byte
-	in.bytes(&key)
+	in.Bytes(&key)
 	var n [4]int64
 	for i := range n {
-		number(&in, &n[i])
+		codec.Number(&in, &n[i])
 	}
 
 	modRevision := n[0]
@@ -67,12 +68,12 @@ func checkRecord(b []byte) error {
 	validVersion := version >= 1 && version <= age+1 // a revision puts a key at most once
 	validLease := lease == 0 || IsLeaseID(lease)
 	switch {
-	case in.err != nil:
-		return in.err
+	case in.Err() != nil:
+		return in.Err()
 	case len(key) < 1 || len(key) > MaxKeySize:
-		return fmt.Errorf("key of %d bytes: %w", len(key), ErrCorrupt)
+		return fmt.Errorf("key of %d bytes: %w", len(key), codec.ErrCorrupt)
 	case !validRevisions || !validVersion || !validLease:
-		return fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, ErrCorrupt)
+		return fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, codec.ErrCorrupt)
 	}
 	return nil
 }
@@ -97,7 +98,7 @@ func (r record) entry() Entry {
 	keyEnd := keyStart + int(keyLen)
 
 	var n [4]int64 // in the order of the format
-	value := readNumbers(b[keyEnd:], n[:])
+	value := codec.ReadNumbers(b[keyEnd:], n[:])
 	return Entry{
 		Key:            string(r[keyStart:keyEnd]),
 		Value:          value,
@@ -113,15 +114,6 @@ func (r record) entry() Entry {
 func (r record) bytes() []byte { return unsafe.Slice(unsafe.StringData(string(r)), len(r)) }
 
 func (r record) hash() uint64 { return xxhash.Sum64String(string(r)) }
-
-// fold adds numbers to a digest, one by one. For a fixed digest, different numbers give different
-// results, and vice versa.
-func fold(digest uint64, numbers ...uint64) uint64 {
-	for _, n := range numbers {
-		digest = bits.RotateLeft64((digest^n)*0x9e3779b97f4a7c15, 32)
-	}
-	return digest
-}
 
 // records are the entries of a state, sorted by key. A clone takes constant time: both share tree
 // nodes until one of them writes to those.

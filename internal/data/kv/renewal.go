@@ -1,6 +1,10 @@
 package kv
 
-import "time"
+import (
+	"time"
+
+	"pontoon/internal/data/codec"
+)
 
 // maxMemoryTTL is the longest TTL, in milliseconds, of a lease that the leader renews in memory.
 const maxMemoryTTL = 10 * 60 * 1000
@@ -29,10 +33,10 @@ type epochs struct {
 	ends []int64
 }
 
-func (e *epochs) code(c *coder) {
-	number(c, &e.term)
-	number(c, &e.current)
-	list(c, &e.ends, func(end *int64) { number(c, end) })
+func (e *epochs) code(c *codec.Coder) {
+	codec.Number(c, &e.term)
+	codec.Number(c, &e.current)
+	codec.List(c, &e.ends, func(end *int64) { codec.Number(c, end) })
 }
 
 // advance records the term of a clock advance. clock is the time before the advance.

@@ -3,6 +3,8 @@ package kv
 import (
 	"cmp"
 	"slices"
+
+	"pontoon/internal/data/codec"
 )
 
 // ReplayWindow is the number of recent batches per member for which duplicates are detected. Older
@@ -94,11 +96,11 @@ func (s *State) findWindow(member uint64) (int, bool) {
 	return slices.BinarySearchFunc(s.windows, member, func(w window, m uint64) int { return cmp.Compare(w.member, m) })
 }
 
-func (w *window) code(c *coder) {
-	number(c, &w.member)
-	number(c, &w.incarnation)
-	number(c, &w.high)
+func (w *window) code(c *codec.Coder) {
+	codec.Number(c, &w.member)
+	codec.Number(c, &w.incarnation)
+	codec.Number(c, &w.high)
 	for i := range w.seen {
-		number(c, &w.seen[i])
+		codec.Number(c, &w.seen[i])
 	}
 }

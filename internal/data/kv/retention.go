@@ -4,6 +4,8 @@ import (
 	"errors"
 	"iter"
 	"slices"
+
+	"pontoon/internal/data/codec"
 )
 
 // This file limits the history. New events are kept in a list. When that is full, the oldest ones move to the archive,
@@ -35,12 +37,12 @@ const MaxRecentBytes = 8 << 20
 // DefaultHistoryLimits apply until the first OpLimitHistory.
 var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 16 << 20, Recent: MaxRecentBytes}
 
-func (l *HistoryLimits) code(c *coder) {
-	number(c, &l.Total)
-	c.bool(&l.ForDisk)
-	number(c, &l.Min)
-	number(c, &l.Block)
-	number(c, &l.Recent)
+func (l *HistoryLimits) code(c *codec.Coder) {
+	codec.Number(c, &l.Total)
+	c.Bool(&l.ForDisk)
+	codec.Number(c, &l.Min)
+	codec.Number(c, &l.Block)
+	codec.Number(c, &l.Recent)
 }
 
 func (l *HistoryLimits) validate() error {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"pontoon/internal/data/codec"
 )
 
 // This file writes and reads the parts of a snapshot that contain the archive: a description of each block, then the
@@ -17,15 +19,15 @@ type savedBlock struct {
 	bases, pages int // how many the block has
 }
 
-func (b *savedBlock) code(c *coder) {
-	number(c, &b.last)
-	number(c, &b.events)
-	number(c, &b.baseBytes)
-	number(c, &b.deletedBytes)
-	number(c, &b.peakData)
-	list(c, &b.authors, c.string)
-	number(c, &b.bases)
-	number(c, &b.pages)
+func (b *savedBlock) code(c *codec.Coder) {
+	codec.Number(c, &b.last)
+	codec.Number(c, &b.events)
+	codec.Number(c, &b.baseBytes)
+	codec.Number(c, &b.deletedBytes)
+	codec.Number(c, &b.peakData)
+	codec.List(c, &b.authors, c.String)
+	codec.Number(c, &b.bases)
+	codec.Number(c, &b.pages)
 }
 
 // savedBase is a base record. A record that outlives its block also exists elsewhere in the state: in a later block, as
@@ -40,14 +42,14 @@ type savedBase struct {
 	bytes  []byte // the record; without its value if it is shared
 }
 
-func (b *savedBase) code(c *coder) {
-	c.bool(&b.shared)
-	c.bytes(&b.bytes)
+func (b *savedBase) code(c *codec.Coder) {
+	c.Bool(&b.shared)
+	c.Bytes(&b.bytes)
 }
 
-func (p *page) code(c *coder) {
-	number(c, &p.revision)
-	c.bytes(&p.events)
+func (p *page) code(c *codec.Coder) {
+	codec.Number(c, &p.revision)
+	c.Bytes(&p.events)
 }
 
 // writeArchive writes the archive, and returns the hash of what it has written.
@@ -159,14 +161,14 @@ func (p *archiveParts) found(r record) {
 // restore adds the blocks to an empty archive.
 func (p *archiveParts) restore(a *archive) error {
 	if p.missing > 0 {
-		return fmt.Errorf("a base record is missing: %w", ErrCorrupt)
+		return fmt.Errorf("a base record is missing: %w", codec.ErrCorrupt)
 	}
 
 	bases := p.bases
 	pages := p.pages
 	for _, b := range p.blocks {
 		if b.bases < 1 || b.bases > len(bases) || b.pages < 1 || b.pages > len(pages) {
-			return fmt.Errorf("block with %d keys and %d pages: %w", b.bases, b.pages, ErrCorrupt)
+			return fmt.Errorf("block with %d keys and %d pages: %w", b.bases, b.pages, codec.ErrCorrupt)
 		}
 		// Copying lets a block's memory be freed when the block is dropped, even if other blocks remain.
 		a.append(newBlock(b.blockTotals, b.authors, slices.Clone(bases[:b.bases]), slices.Clone(pages[:b.pages])))
@@ -174,7 +176,7 @@ func (p *archiveParts) restore(a *archive) error {
 		pages = pages[b.pages:]
 	}
 	if len(bases)+len(pages) > 0 {
-		return fmt.Errorf("%d keys and %d pages without a block: %w", len(bases), len(pages), ErrCorrupt)
+		return fmt.Errorf("%d keys and %d pages without a block: %w", len(bases), len(pages), codec.ErrCorrupt)
 	}
 	return nil
 }

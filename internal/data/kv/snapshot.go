@@ -12,6 +12,8 @@ import (
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
+
+	"pontoon/internal/data/codec"
 )
 
 // Format of a snapshot file. Numbers of fixed size are little-endian.
@@ -58,20 +60,20 @@ const (
 const MaxHeaderSize = 1 << 20
 
 // codeTotals codes the values that a state has only once.
-func (s *State) codeTotals(c *coder) {
-	number(c, &s.revision)
-	number(c, &s.history.compacted)
-	number(c, &s.clock)
-	number(c, &s.leases.lastID)
-	number(c, &s.applied)
-	c.bool(&s.tokens.required)
-	number(c, &s.tokens.credentialChanges)
-	number(c, &s.history.oldest)
+func (s *State) codeTotals(c *codec.Coder) {
+	codec.Number(c, &s.revision)
+	codec.Number(c, &s.history.compacted)
+	codec.Number(c, &s.clock)
+	codec.Number(c, &s.leases.lastID)
+	codec.Number(c, &s.applied)
+	c.Bool(&s.tokens.required)
+	codec.Number(c, &s.tokens.credentialChanges)
+	codec.Number(c, &s.history.oldest)
 	s.leases.epochs.code(c)
 	s.history.limits.code(c)
-	c.bool(&s.history.shortened)
-	c.bool(&s.history.shortenedForDisk)
-	number(c, &s.tokens.revision)
+	c.Bool(&s.history.shortened)
+	c.Bool(&s.history.shortenedForDisk)
+	codec.Number(c, &s.tokens.revision)
 }
 
 // savedEvent is an event without its next record, which is either the previous record of the key's
@@ -84,17 +86,17 @@ type savedEvent struct {
 	prev     record // before the change
 }
 
-func (e *savedEvent) code(c *coder) {
-	number(c, &e.revision)
-	c.string(&e.key)
-	c.string(&e.author)
+func (e *savedEvent) code(c *codec.Coder) {
+	codec.Number(c, &e.revision)
+	c.String(&e.key)
+	c.String(&e.author)
 	prev := e.prev.bytes()
-	c.bytes(&prev)
-	if c.reading && len(prev) > 0 {
+	c.Bytes(&prev)
+	if c.Decoding() && len(prev) > 0 {
 		var err error
 		e.prev, err = readRecord(prev)
 		if err != nil {
-			c.fail(err)
+			c.Fail(err)
 		}
 	}
 }
@@ -102,15 +104,15 @@ func (e *savedEvent) code(c *coder) {
 // digest is a hash in a part of its own.
 type digest uint64
 
-func (d *digest) code(c *coder) { number(c, d) }
+func (d *digest) code(c *codec.Coder) { codec.Number(c, d) }
 
 // snapshotWriter writes parts and checksums. After an error, all later writes return the same
 // error.
 type snapshotWriter struct {
 	w     *bufio.Writer
 	sum   uint32
-	front []byte // buffer for writePart
-	out   coder  // buffer for encode
+	front []byte      // buffer for writePart
+	out   codec.Coder // buffer for encode
 	err   error
 }
 
@@ -129,11 +131,11 @@ func (w *snapshotWriter) writePart(part byte, b []byte) {
 }
 
 // encode writes a value as a part, with its method code, and returns the hash of its encoding.
-func (w *snapshotWriter) encode(part byte, code func(*coder)) uint64 {
-	w.out.b = w.out.b[:0]
+func (w *snapshotWriter) encode(part byte, code func(*codec.Coder)) uint64 {
+	w.out.Reset()
 	code(&w.out)
-	w.writePart(part, w.out.b)
-	return xxhash.Sum64(w.out.b)
+	w.writePart(part, w.out.Encoded())
+	return xxhash.Sum64(w.out.Encoded())
 }
 
 // WriteSnapshot writes the state to w. header is for the caller, and has at most MaxHeaderSize
@@ -236,7 +238,7 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 // stateBuilder creates a state from the parts of a snapshot.
 type stateBuilder struct {
 	state *State
-	in    coder // reused for all parts, to avoid an allocation for each
+	in    codec.Coder // reused for all parts, to avoid an allocation for each
 
 	// These parts can only be used when all others have been read.
 	events  []savedEvent
@@ -246,7 +248,7 @@ type stateBuilder struct {
 
 func (b *stateBuilder) addPart(part byte, content []byte) error {
 	s := b.state
-	b.in = coder{b: content, reading: true}
+	b.in = codec.Decoder(content)
 	in := &b.in
 
 	switch part {
@@ -254,9 +256,9 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 		s.leases.epochs = epochs{} // decoding appends to its list
 		s.codeTotals(in)
 	case partWindow:
-		s.windows = append(s.windows, decode(in, (*window).code))
+		s.windows = append(s.windows, codec.Decode(in, (*window).code))
 	case partLease:
-		s.leases.set(decode(in, (*lease).code))
+		s.leases.set(codec.Decode(in, (*lease).code))
 	case partEntry:
 		r, err := readRecord(content)
 		if err != nil {
@@ -267,38 +269,38 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 		b.archive.found(r)
 		return nil
 	case partEvent:
-		e := decode(in, (*savedEvent).code)
+		e := codec.Decode(in, (*savedEvent).code)
 		b.events = append(b.events, e)
 		b.archive.found(e.prev)
 	case partResult:
-		s.idempotency.add(decode(in, (*storedResult).code))
+		s.idempotency.add(codec.Decode(in, (*storedResult).code))
 	case partTombstone:
-		s.idempotency.addTombstone(uint64(decode(in, (*digest).code)))
+		s.idempotency.addTombstone(uint64(codec.Decode(in, (*digest).code)))
 	case partToken:
-		s.tokens.set(decode(in, (*token).code))
+		s.tokens.set(codec.Decode(in, (*token).code))
 	case partBlock:
-		b.archive.blocks = append(b.archive.blocks, decode(in, (*savedBlock).code))
+		b.archive.blocks = append(b.archive.blocks, codec.Decode(in, (*savedBlock).code))
 	case partBase:
-		if err := b.archive.addBase(decode(in, (*savedBase).code)); err != nil {
+		if err := b.archive.addBase(codec.Decode(in, (*savedBase).code)); err != nil {
 			return err
 		}
 	case partPage:
-		p := decode(in, (*page).code)
+		p := codec.Decode(in, (*page).code)
 		p.events = bytes.Clone(p.events)
 		b.archive.pages = append(b.archive.pages, p)
 	case partMark:
-		s.timeline.add(decode(in, (*mark).code))
+		s.timeline.add(codec.Decode(in, (*mark).code))
 	case partHash:
 		b.hash.code(in)
 	}
-	return in.end()
+	return in.End()
 }
 
 // finish creates the history, and verifies the hash of the complete state.
 func (b *stateBuilder) finish() error {
 	s := b.state
 	if err := s.history.limits.validate(); err != nil {
-		return fmt.Errorf("%w: %w", err, ErrCorrupt)
+		return fmt.Errorf("%w: %w", err, codec.ErrCorrupt)
 	}
 	if err := b.archive.restore(&s.history.archive); err != nil {
 		return err
@@ -309,7 +311,7 @@ func (b *stateBuilder) finish() error {
 	s.countUsage()
 
 	if hash := s.Hash(); hash != uint64(b.hash) {
-		return fmt.Errorf("the state has hash %016x instead of %016x: %w", hash, b.hash, ErrCorrupt)
+		return fmt.Errorf("the state has hash %016x instead of %016x: %w", hash, b.hash, codec.ErrCorrupt)
 	}
 	return nil
 }
@@ -324,7 +326,7 @@ func (s *State) linkHistory(saved []savedEvent) error {
 			next, _ = s.items.Get(pivot(e.key))
 		}
 		if e.prev == noRecord && next == noRecord {
-			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, ErrCorrupt)
+			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, codec.ErrCorrupt)
 		}
 		events[i] = event{revision: e.revision, prev: e.prev, next: next, author: intern(e.author)}
 		after[e.key] = e.prev
@@ -372,7 +374,7 @@ func (r *snapshotReader) read(n int) ([]byte, error) {
 		r.buf = slices.Grow(r.buf, more)[:start+more]
 		_, err := io.ReadFull(r.r, r.buf[start:])
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return nil, fmt.Errorf("the file is truncated: %w", ErrCorrupt)
+			return nil, fmt.Errorf("the file is truncated: %w", codec.ErrCorrupt)
 		}
 		if err != nil {
 			return nil, err
@@ -389,7 +391,7 @@ func (r *snapshotReader) verifyChecksum() error {
 		return err
 	}
 	if binary.LittleEndian.Uint32(b) != sum {
-		return fmt.Errorf("checksum mismatch: %w", ErrCorrupt)
+		return fmt.Errorf("checksum mismatch: %w", codec.ErrCorrupt)
 	}
 	return nil
 }
@@ -404,9 +406,9 @@ func (r *snapshotReader) newerOrDamaged(what string, number any) error {
 		return err
 	}
 	if r.sum.Sum32() != crcResidue {
-		return fmt.Errorf("unknown %s %v and a checksum mismatch: %w", what, number, ErrCorrupt)
+		return fmt.Errorf("unknown %s %v and a checksum mismatch: %w", what, number, codec.ErrCorrupt)
 	}
-	return fmt.Errorf("unknown %s %v: %w", what, number, ErrUnknownVersion)
+	return fmt.Errorf("unknown %s %v: %w", what, number, codec.ErrUnknownVersion)
 }
 
 func (r *snapshotReader) readPart() (part byte, content []byte, err error) {
@@ -425,7 +427,7 @@ func (r *snapshotReader) readHeader() ([]byte, error) {
 		return nil, err
 	}
 	if string(b[:len(snapshotMagic)]) != snapshotMagic {
-		return nil, fmt.Errorf("not a snapshot: %w", ErrCorrupt)
+		return nil, fmt.Errorf("not a snapshot: %w", codec.ErrCorrupt)
 	}
 	if v := binary.LittleEndian.Uint32(b[len(snapshotMagic):]); v != snapshotVersion {
 		return nil, r.newerOrDamaged("version", v)
@@ -436,7 +438,7 @@ func (r *snapshotReader) readHeader() ([]byte, error) {
 		return nil, err
 	}
 	if part != partHeader || len(content) > MaxHeaderSize {
-		return nil, fmt.Errorf("the header is missing or too long: %w", ErrCorrupt)
+		return nil, fmt.Errorf("the header is missing or too long: %w", codec.ErrCorrupt)
 	}
 	content = slices.Clone(content)
 	return content, r.verifyChecksum()
@@ -457,7 +459,7 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 		case part > partHash:
 			return nil, in.newerOrDamaged("part", part)
 		case part < last:
-			return nil, fmt.Errorf("part %d after %d: %w", part, last, ErrCorrupt)
+			return nil, fmt.Errorf("part %d after %d: %w", part, last, codec.ErrCorrupt)
 		}
 		if err := f(part, content); err != nil {
 			return nil, fmt.Errorf("part %d: %w", part, err)
@@ -471,7 +473,7 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 
 	_, err = in.r.ReadByte()
 	if err == nil {
-		return nil, fmt.Errorf("unexpected data at the end of the file: %w", ErrCorrupt)
+		return nil, fmt.Errorf("unexpected data at the end of the file: %w", codec.ErrCorrupt)
 	}
 	if err != io.EOF {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"testing/iotest"
 	"time"
 
+	"pontoon/internal/data/codec"
 	"pontoon/internal/testing/effort"
 
 	"pgregory.net/rapid"
@@ -193,7 +194,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	many := NewState()
 	for i := range effort.Pick(1000, 5000) {
 		many.Apply(uint64(i+1), &Batch{Member: uint64(i%5 + 1), Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{
-			put(fmt.Sprintf("%x", fold(uint64(i), 1)), strings.Repeat("v", i%300)), del(fmt.Sprintf("%x", fold(uint64(i/2), 1))),
+			put(fmt.Sprintf("%x", codec.Fold(uint64(i), 1)), strings.Repeat("v", i%300)), del(fmt.Sprintf("%x", codec.Fold(uint64(i/2), 1))),
 		}}, nil)
 	}
 	large := NewState()
@@ -278,7 +279,7 @@ func TestSnapshotReaders(t *testing.T) {
 func TestReadSnapshotHeaderErrors(t *testing.T) {
 	file := snapshot(t, []byte("a header"), NewState())
 	for i := range 12 + 5 + 8 + 4 {
-		if _, err := ReadSnapshotHeader(bytes.NewReader(file[:i])); !errors.Is(err, ErrCorrupt) {
+		if _, err := ReadSnapshotHeader(bytes.NewReader(file[:i])); !errors.Is(err, codec.ErrCorrupt) {
 			t.Errorf("truncated to %d bytes: %v", i, err)
 		}
 		file[i] ^= 4
@@ -358,7 +359,7 @@ func checkSnapshotDamage(t *testing.T, file []byte) {
 	t.Logf("%d bytes", len(file))
 	step := effort.Pick(5, 1)
 	for i := rand.IntN(step); i < len(file); i += step {
-		if !expectReadErrors(t, file[:i], ErrCorrupt) {
+		if !expectReadErrors(t, file[:i], codec.ErrCorrupt) {
 			t.Fatalf("truncated to %d bytes: accepted", i)
 		}
 		bits := []int{rand.IntN(8)}
@@ -374,11 +375,11 @@ func checkSnapshotDamage(t *testing.T, file []byte) {
 		}
 	}
 	for b := range 256 {
-		if !expectReadErrors(t, append(bytes.Clone(file), byte(b)), ErrCorrupt) {
+		if !expectReadErrors(t, append(bytes.Clone(file), byte(b)), codec.ErrCorrupt) {
 			t.Fatalf("extra byte %#x: accepted", b)
 		}
 	}
-	if !expectReadErrors(t, append(bytes.Clone(file), file...), ErrCorrupt) {
+	if !expectReadErrors(t, append(bytes.Clone(file), file...), codec.ErrCorrupt) {
 		t.Error("two files in one: accepted")
 	}
 }
@@ -434,37 +435,37 @@ func TestReadSnapshotErrors(t *testing.T) {
 		want error
 		both bool // VerifySnapshot returns an error, too
 	}{
-		{"wrong magic", append([]byte("PONTSNAQ"), file[8:]...), ErrCorrupt, true},
-		{"version 2", newer, ErrUnknownVersion, true},
-		{"version 3, by a flipped bit", append([]byte("PONTSNAP\x03\x00\x00\x00"), file[12:]...), ErrCorrupt, true},
-		{"no header", forge(totals, a, b, event1, event2, hash), ErrCorrupt, true},
-		{"a header above the limit", forge(part(partHeader, make([]byte, MaxHeaderSize+1)...), hash), ErrCorrupt, true},
-		{"no hash", forge(head, totals, a, b, event1, event2), ErrCorrupt, true},
-		{"two hashes", forge(head, totals, a, b, event1, event2, hash, hash), ErrCorrupt, true},
-		{"an unknown part", forge(head, totals, a, b, part(partHash+1, 1), hash), ErrUnknownVersion, true},
-		{"invalid limits", snapshot(t, nil, invalidLimits), ErrCorrupt, false},
+		{"wrong magic", append([]byte("PONTSNAQ"), file[8:]...), codec.ErrCorrupt, true},
+		{"version 2", newer, codec.ErrUnknownVersion, true},
+		{"version 3, by a flipped bit", append([]byte("PONTSNAP\x03\x00\x00\x00"), file[12:]...), codec.ErrCorrupt, true},
+		{"no header", forge(totals, a, b, event1, event2, hash), codec.ErrCorrupt, true},
+		{"a header above the limit", forge(part(partHeader, make([]byte, MaxHeaderSize+1)...), hash), codec.ErrCorrupt, true},
+		{"no hash", forge(head, totals, a, b, event1, event2), codec.ErrCorrupt, true},
+		{"two hashes", forge(head, totals, a, b, event1, event2, hash, hash), codec.ErrCorrupt, true},
+		{"an unknown part", forge(head, totals, a, b, part(partHash+1, 1), hash), codec.ErrUnknownVersion, true},
+		{"invalid limits", snapshot(t, nil, invalidLimits), codec.ErrCorrupt, false},
 		{"a base record that is not an entry", forge(
 			head, totals, part(partBase, 1, 6, 1, 'x', 1, 0, 1, 0), a, b, event1, event2, hash,
-		), ErrCorrupt, false},
-		{"a page without a block", forge(head, totals, part(partPage, 1, 0), a, b, event1, event2, hash), ErrCorrupt, false},
-		{"header twice", forge(head, head, totals, a, b, event1, event2, hash), ErrCorrupt, true},
-		{"events before entries", forge(head, totals, event1, event2, a, b, hash), ErrCorrupt, true},
-		{"a missing entry", forge(head, totals, a, event1, event2, hash), ErrCorrupt, false},
-		{"an entry twice", forge(head, totals, a, a, b, event1, event2, hash), ErrCorrupt, false},
-		{"a missing event", forge(head, totals, a, b, event2, hash), ErrCorrupt, false},
-		{"no totals", forge(head, a, b, event1, event2, hash), ErrCorrupt, false},
+		), codec.ErrCorrupt, false},
+		{"a page without a block", forge(head, totals, part(partPage, 1, 0), a, b, event1, event2, hash), codec.ErrCorrupt, false},
+		{"header twice", forge(head, head, totals, a, b, event1, event2, hash), codec.ErrCorrupt, true},
+		{"events before entries", forge(head, totals, event1, event2, a, b, hash), codec.ErrCorrupt, true},
+		{"a missing entry", forge(head, totals, a, event1, event2, hash), codec.ErrCorrupt, false},
+		{"an entry twice", forge(head, totals, a, a, b, event1, event2, hash), codec.ErrCorrupt, false},
+		{"a missing event", forge(head, totals, a, b, event2, hash), codec.ErrCorrupt, false},
+		{"no totals", forge(head, a, b, event1, event2, hash), codec.ErrCorrupt, false},
 		{"extra bytes in the totals", forge(
 			head, append(part(partTotals), totals[5:]...), a, b, event1, event2, hash,
-		), ErrCorrupt, false},
+		), codec.ErrCorrupt, false},
 		{"an entry without a key", forge(
 			head, totals, entry(Entry{ModRevision: 1, CreateRevision: 1, Version: 1}), hash,
-		), ErrCorrupt, false},
-		{"an entry without a revision", forge(head, totals, entry(Entry{Key: "k", Version: 1}), hash), ErrCorrupt, false},
+		), codec.ErrCorrupt, false},
+		{"an entry without a revision", forge(head, totals, entry(Entry{Key: "k", Version: 1}), hash), codec.ErrCorrupt, false},
 		{"an entry with version 0", forge(
 			head, totals, entry(Entry{Key: "k", ModRevision: 2, CreateRevision: 1}), hash,
-		), ErrCorrupt, false},
-		{"a truncated entry", forge(head, totals, part(partEntry, 5, 'k'), hash), ErrCorrupt, false},
-		{"an empty entry", forge(head, totals, part(partEntry), hash), ErrCorrupt, false},
+		), codec.ErrCorrupt, false},
+		{"a truncated entry", forge(head, totals, part(partEntry, 5, 'k'), hash), codec.ErrCorrupt, false},
+		{"an empty entry", forge(head, totals, part(partEntry), hash), codec.ErrCorrupt, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if _, _, err := ReadSnapshot(bytes.NewReader(tt.file)); !errors.Is(err, tt.want) {

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/btree"
+
+	"pontoon/internal/data/codec"
 )
 
 // Batch is the content of one raft log entry: commands that are applied in order, and an identity
@@ -61,7 +63,7 @@ type State struct {
 
 	// The remaining fields are not replicated.
 	trace         uint64                    // digest of the results since the last checkpoint; see digest.go
-	traceCoder    coder                     // reused by traceResult
+	traceCoder    codec.Coder               // reused by traceResult
 	hadCheckpoint bool                      // whether there was a checkpoint since this state was created or read
 	lastAdvance   ClockAdvance              // only Wall and Seen are set; see LastAdvance
 	lastPath      btree.PathHint            // see getForUpdate
@@ -469,7 +471,7 @@ func (s *State) Clone() *State {
 	c.usage = s.usage.clone()
 
 	// The buffers and the hook belong to the original.
-	c.traceCoder = coder{}
+	c.traceCoder = codec.Coder{}
 	c.changes = nil
 	c.beforeDrop = nil
 	return &c
@@ -513,7 +515,7 @@ func (s *State) DropData() {
 // accident, but does not protect against deliberate collisions.
 func (s *State) Hash() uint64 {
 	// Snapshots contain the hash, so the order of the terms, and which ones are added together, must not change.
-	h := fold(0,
+	h := codec.Fold(0,
 		s.sum,
 		uint64(s.revision),
 		uint64(s.history.compacted),
@@ -531,10 +533,10 @@ func (s *State) Hash() uint64 {
 		s.tokens.credentialChanges+s.timeline.sum+(s.tokens.revision<<32),
 	)
 	if s.tokens.required {
-		h = fold(h, 1)
+		h = codec.Fold(h, 1)
 	}
 	for i := range s.windows {
-		h = fold(h, hashOf(&s.windows[i]))
+		h = codec.Fold(h, hashOf(&s.windows[i]))
 	}
 	return h
 }

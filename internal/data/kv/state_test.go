@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"pontoon/internal/data/codec"
 )
 
 func put(key, value string) Command { return Command{Op: OpPut, Key: key, Value: []byte(value)} }
@@ -323,7 +325,7 @@ func TestReplayWindowModel(t *testing.T) {
 	high := uint64(0)
 	x := uint64(1)
 	for range 200_000 {
-		x = fold(x, 1)
+		x = codec.Fold(x, 1)
 		seq := high + x>>32%40
 		switch x % 8 {
 		case 0:

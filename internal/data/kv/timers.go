@@ -1,8 +1,6 @@
 package kv
 
-import (
-	"cmp"
-)
+import "cmp"
 
 // MaxLag returns how far the state's clock may lag the leader's, beyond the usual few heartbeats, given the time left
 // until a deadline. Both are in milliseconds. Code that promises how much time is left must subtract it. See "Rare

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sort"
 	"time"
+
+	"pontoon/internal/data/codec"
 )
 
 // Revisions have approximate times, so that people can find the moment before a mistake. A time comes from the clock of
@@ -25,12 +27,12 @@ type mark struct {
 	second   int64 // Unix time
 }
 
-func (m *mark) code(c *coder) {
-	number(c, &m.revision)
-	number(c, &m.second)
+func (m *mark) code(c *codec.Coder) {
+	codec.Number(c, &m.revision)
+	codec.Number(c, &m.second)
 }
 
-func (m mark) hash() uint64 { return fold(0, uint64(m.revision), uint64(m.second)) }
+func (m mark) hash() uint64 { return codec.Fold(0, uint64(m.revision), uint64(m.second)) }
 
 // timeline holds the marks in ascending order of revision. Like history.events, they are only appended to.
 type timeline struct {

@@ -9,6 +9,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"pontoon/internal/data/codec"
 )
 
 // Token limits. A single command restores all tokens, and that command must fit in MaxSavedTokenBytes.
@@ -73,12 +75,12 @@ func (t *token) timer() (at int64, ok bool) {
 	return t.deadline, t.TTL != 0
 }
 
-func (t *token) code(c *coder) {
+func (t *token) code(c *codec.Coder) {
 	t.Token.code(c)
-	number(c, &t.deadline)
-	number(c, &t.index)
-	c.hash(t.Previous[:])
-	number(c, &t.PreviousUntil)
+	codec.Number(c, &t.deadline)
+	codec.Number(c, &t.index)
+	c.Fixed(t.Previous[:])
+	codec.Number(c, &t.PreviousUntil)
 	t.Limits.code(c)
 	t.codeUser(c)
 }
@@ -90,17 +92,17 @@ func (t *Token) HasSecret(sum [32]byte) bool {
 	return isCurrent|isPrevious == 1 // without a branch, so that it takes constant time
 }
 
-func (t *Token) code(c *coder) {
-	c.string(&t.Name)
-	c.hash(t.Hash[:])
-	list(c, &t.Rights.Grants, func(g *Grant) {
-		c.string(&g.Prefix)
-		c.bool(&g.Write)
+func (t *Token) code(c *codec.Coder) {
+	c.String(&t.Name)
+	c.Fixed(t.Hash[:])
+	codec.List(c, &t.Rights.Grants, func(g *Grant) {
+		c.String(&g.Prefix)
+		c.Bool(&g.Write)
 	})
-	c.bool(&t.Rights.Cluster)
-	c.bool(&t.Rights.Tokens)
-	c.duration(&t.TTL)
-	c.string(&t.Principal)
+	c.Bool(&t.Rights.Cluster)
+	c.Bool(&t.Rights.Tokens)
+	c.Duration(&t.TTL, MaxTTL)
+	c.String(&t.Principal)
 }
 
 // tokens are all tokens of a state.
@@ -255,12 +257,12 @@ func (u *Update) applyTo(l Limits) Limits {
 	return l
 }
 
-func (u *Update) code(c *coder) {
-	c.hash(u.Hash[:])
-	c.duration(&u.Overlap)
+func (u *Update) code(c *codec.Coder) {
+	c.Fixed(u.Hash[:])
+	c.Duration(&u.Overlap, MaxTTL)
 	for _, limit := range [...]**int64{&u.MaxBytes, &u.MaxKeys} {
-		if present(c, limit) {
-			number(c, *limit)
+		if codec.Present(c, limit) {
+			codec.Number(c, *limit)
 		}
 	}
 }

@@ -3,6 +3,8 @@ package kv
 import (
 	"cmp"
 	"slices"
+
+	"pontoon/internal/data/codec"
 )
 
 // SavedToken is a token in a backup. The state's clock has no meaning in another cluster, so Expires and PreviousUntil
@@ -17,21 +19,21 @@ type SavedToken struct {
 const MaxSavedName = len(RolePrefix) + MaxName
 
 // code also defines the format in backups, which all later versions must be able to read.
-func (t *SavedToken) code(c *coder) {
+func (t *SavedToken) code(c *codec.Coder) {
 	t.Token.code(c)
 	t.Limits.code(c)
-	c.hash(t.Previous[:])
-	number(c, &t.PreviousUntil)
-	number(c, &t.Expires)
+	c.Fixed(t.Previous[:])
+	codec.Number(c, &t.PreviousUntil)
+	codec.Number(c, &t.Expires)
 	t.codeUser(c)
-	c.bool(&t.Disabled)
+	c.Bool(&t.Disabled)
 }
 
 // DecodeToken decodes and validates a token from SaveTokens.
 func DecodeToken(data []byte) (t SavedToken, err error) {
-	in := coder{b: data, reading: true}
+	in := codec.Decoder(data)
 	t.code(&in)
-	if err := in.end(); err != nil {
+	if err := in.End(); err != nil {
 		return t, err
 	}
 	return t, t.Validate()
@@ -63,9 +65,9 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 		}
 		saved.PreviousUntil = wall(t.PreviousUntil)
 
-		var out coder
+		var out codec.Coder
 		saved.code(&out)
-		add(t.Name, out.b)
+		add(t.Name, out.Encoded())
 	}
 }
 

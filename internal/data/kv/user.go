@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"pontoon/internal/data/codec"
 )
 
 // etcd's users and roles are a view of tokens. A user is a token with roles. A role is stored as a token with grants
@@ -58,29 +60,29 @@ type AuthChange struct {
 	Require bool
 }
 
-func (a *AuthChange) code(c *coder) {
-	number(c, &a.Op)
+func (a *AuthChange) code(c *codec.Coder) {
+	codec.Number(c, &a.Op)
 	for _, text := range [...]*string{&a.User, &a.Role, &a.Salt, &a.Bcrypt, &a.Grant.Prefix, &a.Grant.End} {
-		c.string(text)
+		c.String(text)
 	}
-	c.bool(&a.Grant.Write)
-	c.bool(&a.Grant.WriteOnly)
-	c.hash(a.Hash[:])
-	c.bool(&a.Require)
+	c.Bool(&a.Grant.Write)
+	c.Bool(&a.Grant.WriteOnly)
+	c.Fixed(a.Hash[:])
+	c.Bool(&a.Require)
 }
 
 // codeUser codes the fields that only users and roles have.
-func (t *Token) codeUser(c *coder) {
-	c.bool(&t.User)
+func (t *Token) codeUser(c *codec.Coder) {
+	c.Bool(&t.User)
 	if !t.User {
 		return
 	}
-	list(c, &t.Roles, c.string)
-	c.string(&t.Salt)
-	c.string(&t.Bcrypt)
+	codec.List(c, &t.Roles, c.String)
+	c.String(&t.Salt)
+	c.String(&t.Bcrypt)
 	for i := range t.Rights.Grants {
-		c.string(&t.Rights.Grants[i].End)
-		c.bool(&t.Rights.Grants[i].WriteOnly)
+		c.String(&t.Rights.Grants[i].End)
+		c.Bool(&t.Rights.Grants[i].WriteOnly)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/codec"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/data/quota"
@@ -163,7 +164,7 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 	}
 
 	err := kv.DecodeBatch(e.GetData(), &f.batch)
-	if errors.Is(err, kv.ErrUnknownVersion) {
+	if errors.Is(err, codec.ErrUnknownVersion) {
 		return fmt.Errorf("log entry %d: %w", index, err) // not a fault of the disk
 	}
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/data/codec"
 	"pontoon/internal/data/kv"
 )
 
@@ -194,7 +195,7 @@ func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
 	}
 
 	loaded.Snap, loaded.State, err = s.readRecordedSnapshot(content.snapshots[at])
-	if errors.Is(err, kv.ErrUnknownVersion) {
+	if errors.Is(err, codec.ErrUnknownVersion) {
 		return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	if err != nil {
