@@ -26,6 +26,7 @@ import (
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consistency"
@@ -581,7 +582,7 @@ func (n *testNode) checkRejects(want error) {
 	})
 	refused("put", func(ctx context.Context) error { _, err := n.store.put(ctx, "refused", nil); return err })
 	refused("watch", func(context.Context) error {
-		_, _, _, err := n.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, true)
+		_, _, _, err := n.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, true)
 		return err
 	})
 }
@@ -622,7 +623,7 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 							n.mustGet("good", "1")
 						}
 					}
-					w, _, _, err := bad.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, false)
+					w, _, _, err := bad.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, false)
 					must(t, err)
 					defer w.Close()
 					c.waitForCheckpoint()
@@ -908,7 +909,7 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := idleStore()
 		go s.Dispatch(t.Context())
-		w, _, _, err := s.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
+		w, _, _, err := s.Subscribe(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, false)
 		must(t, err)
 		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)
 		for _, status := range []consistency.Status{consistency.Suspect, consistency.Consistent} {

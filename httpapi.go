@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/httpapi"
 )
@@ -50,7 +51,7 @@ func (s *kvstore) getKey(c *httpapi.Call) error {
 	if err != nil {
 		return err
 	}
-	entry, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (kv.Entry, int64, error) {
+	entry, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (record.Entry, int64, error) {
 		return s.Get(ctx, key, o) // first waits until this member has applied every write that was acknowledged earlier
 	})
 	if err != nil {

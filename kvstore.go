@@ -17,6 +17,7 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -108,9 +109,9 @@ func (s *kvstore) awaitResult(ctx context.Context, p *proposal.Proposal, becameO
 
 // Get returns the entry of a key, and the revision of the store at which it was read. By default, it first waits until
 // this member has applied every write that was acknowledged before the call.
-func (s *kvstore) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
+func (s *kvstore) Get(ctx context.Context, key string, o frontend.ReadOptions) (record.Entry, int64, error) {
 	if err := s.Sync(ctx, o); err != nil {
-		return kv.Entry{}, 0, err
+		return record.Entry{}, 0, err
 	}
 	return s.data.Get(ctx, key, o.Revision)
 }

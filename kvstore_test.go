@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -467,7 +468,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 		s.data.State.Apply(s.data.State.Applied()+1, &kv.Batch{Commands: []kv.Command{put("k", value)}}, nil)
 	}
 	subscribe := func() *watch.Watcher {
-		w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, s.data.State.Revision())
+		w, err := s.state.Watches.Add(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, s.data.State.Revision())
 		must(t, err)
 		return w
 	}
@@ -540,7 +541,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				w, h, v, err = s.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, initial)
+				w, h, v, err = s.Subscribe(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, initial)
 			}()
 			waiting := func() bool {
 				stacks := make([]byte, 1<<20)
@@ -602,7 +603,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	}
 	cut := func(what string) {
 		t.Helper()
-		w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 1)
+		w, err := s.state.Watches.Add(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, 1)
 		must(t, err)
 		defer w.Close()
 		if !w.IsDropped() {
@@ -614,7 +615,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	next := s.FanOut(1)
 	cut("without watchers")
 
-	w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 2)
+	w, err := s.state.Watches.Add(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, 2)
 	must(t, err)
 	defer w.Close()
 	shortenHistory(s)

@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/backup"
@@ -167,7 +168,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 		}
 		_, err = s.store.put(ctx, "k", []byte("v"))
 		must(t, err)
-		w, _, _, err := s.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
+		w, _, _, err := s.store.Subscribe(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, false)
 		must(t, err)
 		defer w.Close()
 		synctest.Wait()
@@ -389,7 +390,7 @@ func TestLittleMemoryLimitsBuffers(t *testing.T) {
 		for i := range 6 {
 			n.mustPut(fmt.Sprint(i), strings.Repeat("x", 1<<20))
 		}
-		w, _, _, err := n.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, false)
+		w, _, _, err := n.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, false)
 		must(t, err)
 		synctest.Wait()
 		size := n.store.quota.Data()

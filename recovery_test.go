@@ -26,6 +26,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/recovery"
@@ -578,7 +579,7 @@ func TestUndoAfterRestart(t *testing.T) {
 			key := fmt.Sprintf("app/%03d", i)
 			first.mustPut(key, largeValue(key))
 		}
-		mistake := kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("app/"), Wall: time.Now().UnixMilli()}
+		mistake := kv.Command{Op: kv.OpDeleteRange, Span: record.Prefix("app/"), Wall: time.Now().UnixMilli()}
 		deleted, err := first.store.Propose(c.ctx(), &mistake)
 		must(t, err)
 		index := first.store.state.Applied.At()

@@ -22,7 +22,7 @@ import (
 	"pontoon/client"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/data/backupfile"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
 )
@@ -274,8 +274,8 @@ func (r *restore) title(tokens []string) string {
 }
 
 // readStore returns all entries, with digests instead of their values, and sets the base of the plan.
-func (r *restore) readStore(plan *api.Plan) (map[string]kv.Entry, error) {
-	entries := map[string]kv.Entry{}
+func (r *restore) readStore(plan *api.Plan) (map[string]record.Entry, error) {
+	entries := map[string]record.Entry{}
 	o := client.ListOptions{Limit: 10_000}
 	for {
 		page, err := r.List(r.Context(), client.Range{}, &o)
@@ -283,7 +283,7 @@ func (r *restore) readStore(plan *api.Plan) (map[string]kv.Entry, error) {
 			return nil, err
 		}
 		for _, e := range page.Items {
-			entries[e.Key] = kv.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
+			entries[e.Key] = record.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
 		}
 		plan.Base = page.Revision
 		if page.Next == "" {

@@ -21,6 +21,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend/fairshare"
@@ -34,7 +35,7 @@ type Store interface {
 	// Sync waits until the local state is as recent as o requires. It returns an error if the revision cannot be read.
 	Sync(ctx context.Context, o ReadOptions) error
 	// Get returns the entry and the revision of the state that was read, or errs.KeyNotFound.
-	Get(ctx context.Context, key string, o ReadOptions) (kv.Entry, int64, error)
+	Get(ctx context.Context, key string, o ReadOptions) (record.Entry, int64, error)
 	// Read calls f with the state that o selects. Without whole, f blocks writers, so it must be short, such as one
 	// page. With whole, f may take a long time, because it reads a copy-on-write clone.
 	Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error

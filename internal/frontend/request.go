@@ -9,6 +9,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend/access"
 )
 
@@ -45,7 +46,7 @@ func (r *Request) Authorize(right access.Right) error {
 
 // CheckRead is like access.Caller.CheckRead. A user may have received the right a moment ago through another member, so
 // this member catches up before it rejects the request.
-func (r *Request) CheckRead(spans ...kv.Span) error {
+func (r *Request) CheckRead(spans ...record.Span) error {
 	if r.Token.User && !r.MayRead(spans...) {
 		if err := r.Wait(r.Access.Tokens.FreshTokens); err != nil {
 			return err

@@ -13,6 +13,7 @@ import (
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 )
 
 // Verify reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and tokens,
@@ -43,7 +44,7 @@ type Limits struct {
 
 // StoredLimits include every entry that a store can contain.
 var StoredLimits = Limits{
-	KeyBytes:   kv.MaxKeySize,
+	KeyBytes:   record.MaxKeySize,
 	ValueBytes: kv.MaxValueSize,
 	MinTTL:     time.Millisecond,
 	MaxTTL:     kv.MaxTTL,

@@ -11,6 +11,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 )
 
@@ -41,7 +42,7 @@ func WriteExport(ctx context.Context, w io.Writer, v *kv.View, authRequired bool
 
 // Export selects the content of an export.
 type Export struct {
-	Span         kv.Span
+	Span         record.Span
 	KeysOnly     bool       // omits the values, so the export cannot be imported
 	Tokens       *kv.Rights // selects the tokens whose rights are included in these; nil omits all tokens
 	AuthRequired bool       // clients need credentials even if the state does not require tokens
@@ -61,7 +62,7 @@ func (x Export) Walk(v *kv.View, token func(line []byte), entry func(*api.Entry)
 
 	protected := ProtectsKeys(v.State(), x.AuthRequired)
 	var shown api.Entry // reused, because it is on the heap
-	v.Ascend(x.Span, func(e kv.Entry) bool {
+	v.Ascend(x.Span, func(e record.Entry) bool {
 		l, ok := v.Lease(e.Lease)
 		if !ok {
 			e.Lease = 0 // the lease has ended; an import would not find it, or find another one with this ID

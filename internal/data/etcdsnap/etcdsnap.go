@@ -24,7 +24,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Names of buckets and keys in the database.
@@ -53,7 +53,7 @@ func revisionKey(revision, change int64) []byte {
 }
 
 // KeyValue converts an entry to etcd's format. The key and the value are not copied, and must not be changed.
-func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
+func KeyValue(e *record.Entry) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
 		Key:            KeyBytes(e.Key),
 		Value:          e.Value,
@@ -66,14 +66,14 @@ func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
 
 // decodeEntry decodes an mvccpb.KeyValue. Unlike proto.Unmarshal, it does not copy the value, because copying would
 // produce as much garbage as there is data. The returned value aliases b.
-func decodeEntry(b []byte) (kv.Entry, error) {
+func decodeEntry(b []byte) (record.Entry, error) {
 	const lastField = 6
 	var numbers [lastField + 1]uint64 // by field number
 	var texts [lastField + 1][]byte
 	for len(b) > 0 {
 		field, kind, size := protowire.ConsumeField(b)
 		if size < 0 {
-			return kv.Entry{}, protowire.ParseError(size)
+			return record.Entry{}, protowire.ParseError(size)
 		}
 		_, _, tagSize := protowire.ConsumeTag(b)
 		switch {
@@ -85,7 +85,7 @@ func decodeEntry(b []byte) (kv.Entry, error) {
 		}
 		b = b[size:]
 	}
-	return kv.Entry{
+	return record.Entry{
 		Key:            string(texts[1]),
 		CreateRevision: int64(numbers[2]),
 		ModRevision:    int64(numbers[3]),

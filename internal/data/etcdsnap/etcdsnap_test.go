@@ -20,6 +20,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
 	"go.etcd.io/bbolt"
@@ -52,7 +53,7 @@ func applyRandom(s *kv.State, r *rand.Rand) {
 		case 1:
 			c = kv.Command{Op: kv.OpRevoke, Lease: lease}
 		case 2:
-			c = kv.Command{Op: kv.OpDeleteRange, Span: kv.Span{Start: key()}}
+			c = kv.Command{Op: kv.OpDeleteRange, Span: record.Span{Start: key()}}
 		case 3:
 			c = kv.Command{Op: kv.OpCompact, Revision: r.Int64N(s.Revision() + 1)}
 			if r.IntN(10) == 0 {
@@ -62,7 +63,7 @@ func applyRandom(s *kv.State, r *rand.Rand) {
 			c = kv.Command{Op: kv.OpDelete, Key: key()}
 		case 7, 8:
 			c = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{
-				{Op: kv.OpPut, Key: "txn2"}, {Op: kv.OpPut, Key: "txn1"}, {Op: kv.OpDeleteRange, Span: kv.Span{End: "t"}},
+				{Op: kv.OpPut, Key: "txn2"}, {Op: kv.OpPut, Key: "txn1"}, {Op: kv.OpDeleteRange, Span: record.Span{End: "t"}},
 			}}}
 		default:
 			c = kv.Command{Op: kv.OpPut, Key: key(), Value: []byte(fmt.Sprint(i))}
@@ -104,13 +105,13 @@ func withChecksum(content []byte) []byte {
 	return slices.Concat(content, sum[:])
 }
 
-func entries(t *testing.T, s *kv.State, revision int64) (all []kv.Entry) {
+func entries(t *testing.T, s *kv.State, revision int64) (all []record.Entry) {
 	t.Helper()
 	v, err := s.View(revision)
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+	v.Ascend(record.Span{}, func(e record.Entry) bool {
 		e.Expires = 0
 		all = append(all, e)
 		return true
@@ -142,7 +143,7 @@ func TestRoundTrip(t *testing.T) {
 			old := randomState(rand.New(rand.NewPCG(seed, 0)))
 			put, recreated := kv.Command{Op: kv.OpPut, Key: "a"}, old.Revision()+2
 			if seed%4 == 0 {
-				again := &kv.Txn{Then: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: kv.SingleKey("a")}, {Op: kv.OpPut, Key: "a"}}}
+				again := &kv.Txn{Then: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: record.SingleKey("a")}, {Op: kv.OpPut, Key: "a"}}}
 				old.Apply(1000, &kv.Batch{Commands: []kv.Command{put, {Op: kv.OpTxn, Txn: again}, put, put}}, nil)
 			}
 			s, err := Read(write(t, old), Limits{})
@@ -295,7 +296,7 @@ func (w *fixture) add(bucket, key []byte, m proto.Message) {
 	w.addBytes(bucket, key, value)
 }
 
-func (w *fixture) addChange(e *kv.Entry, deleted bool) {
+func (w *fixture) addChange(e *record.Entry, deleted bool) {
 	key := revisionKey(e.ModRevision, 0)
 	if deleted {
 		key = append(key, 't')
@@ -326,7 +327,7 @@ func create(t *testing.T, fill func(*fixture)) (path string) {
 
 // put adds an entry that was created at the revision.
 func put(w *fixture, revision int64, key string) {
-	w.addChange(&kv.Entry{Key: key, CreateRevision: revision, ModRevision: revision, Version: 1}, false)
+	w.addChange(&record.Entry{Key: key, CreateRevision: revision, ModRevision: revision, Version: 1}, false)
 }
 
 func TestReadEtcd(t *testing.T) {
@@ -349,11 +350,11 @@ func TestReadEtcd(t *testing.T) {
 			w.addBytes(metaBucket, finishedCompaction, revisionKey(9, 0))
 		}, 9, 9, 1},
 		{"a deletion whose key was compacted", func(w *fixture) {
-			w.addChange(&kv.Entry{Key: "a", ModRevision: 5}, true)
+			w.addChange(&record.Entry{Key: "a", ModRevision: 5}, true)
 		}, 5, 0, 0},
 		{"a key is created and deleted in one revision", func(w *fixture) {
 			put(w, 2, "a")
-			w.add(keyBucket, append(revisionKey(2, 1), deletionMark), KeyValue(&kv.Entry{Key: "a"}))
+			w.add(keyBucket, append(revisionKey(2, 1), deletionMark), KeyValue(&record.Entry{Key: "a"}))
 		}, 2, 0, 0},
 		{"etcdutl snapshot restore --bump-revision", func(w *fixture) {
 			put(w, 5, "a")
@@ -409,7 +410,7 @@ func TestRefused(t *testing.T) {
 			sum := sha256.Sum256(make([]byte, 512))
 			return append(make([]byte, 512), sum[:]...)
 		}), "is not a snapshot of etcd"},
-		{"a long key", create(t, func(w *fixture) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
+		{"a long key", create(t, func(w *fixture) { put(w, 2, strings.Repeat("k", record.MaxKeySize+1)) }), "delete it"},
 		{"too much data", create(t, func(w *fixture) { put(w, 2, "a") }), "more memory"},
 		{"passwords", create(t, func(w *fixture) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--insecure"},
 		{"the reserved lease ID", create(t, func(w *fixture) {
@@ -435,7 +436,7 @@ func FuzzRecord(f *testing.F) {
 			if deleted {
 				at = append(at, deletionMark)
 			}
-			w.add(keyBucket, at, KeyValue(&kv.Entry{
+			w.add(keyBucket, at, KeyValue(&record.Entry{
 				Key: key, CreateRevision: created, ModRevision: modified, Version: version, Lease: lease,
 			}))
 		}), Limits{})

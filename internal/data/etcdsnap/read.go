@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Limits are what a file may contain.
@@ -235,7 +236,7 @@ func forEach(tx *bbolt.Tx, bucket []byte, f func(key, value []byte) error) error
 
 // checkLeases returns an error if a key has a lease that does not exist. etcd tolerates this.
 func checkLeases(s *kv.State) (err error) {
-	s.Ascend("", func(e kv.Entry) bool {
+	s.Ascend("", func(e record.Entry) bool {
 		if _, exists := s.Lease(e.Lease); e.Lease != 0 && !exists {
 			err = fmt.Errorf("key %.100q has lease %x, which does not exist; first delete the key in etcd, or write it again",
 				e.Key, e.Lease)

@@ -11,11 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // decodeEntry returns the same result as the protobuf library for every valid message.
 func FuzzDecodeEntry(f *testing.F) {
-	entry := kv.Entry{Key: "key", Value: []byte("value"), CreateRevision: 2, ModRevision: 300, Version: 4, Lease: -5}
+	entry := record.Entry{Key: "key", Value: []byte("value"), CreateRevision: 2, ModRevision: 300, Version: 4, Lease: -5}
 	encoded, err := proto.Marshal(KeyValue(&entry))
 	if err != nil {
 		f.Fatal(err)
@@ -38,7 +39,7 @@ func FuzzDecodeEntry(f *testing.F) {
 func TestValuesAreCopiedOnce(t *testing.T) {
 	const size = 1 << 20
 	path := create(t, func(w *fixture) {
-		w.addChange(&kv.Entry{Key: "a", Value: make([]byte, size), CreateRevision: 2, ModRevision: 2, Version: 1}, false)
+		w.addChange(&record.Entry{Key: "a", Value: make([]byte, size), CreateRevision: 2, ModRevision: 2, Version: 1}, false)
 	})
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Grant converts an etcd permission. A range that matches a prefix exactly becomes a prefix grant. ok is false if the
@@ -33,11 +34,11 @@ func Grant(p *authpb.Permission) (g kv.Grant, ok bool) {
 	}
 	switch {
 	case g.End == "":
-		g.End = kv.SingleKey(g.Prefix).End
+		g.End = record.SingleKey(g.Prefix).End
 	case g.Prefix == "\x00" && g.End == kv.NoEnd: // all keys
 		g.Prefix = ""
 		g.End = ""
-	case g.Span() == kv.Prefix(g.Prefix):
+	case g.Span() == record.Prefix(g.Prefix):
 		g.End = ""
 	}
 	return g, true
@@ -50,7 +51,7 @@ func Permission(g kv.Grant) *authpb.Permission {
 		Key:      []byte(max(span.Start, "\x00")),
 		RangeEnd: []byte(max(span.End, kv.NoEnd)),
 	}
-	if span == kv.SingleKey(g.Prefix) {
+	if span == record.SingleKey(g.Prefix) {
 		p.RangeEnd = nil
 	}
 	if g.WriteOnly {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // File is a snapshot whose content Write generates on the fly.
@@ -48,7 +49,7 @@ func New(s *kv.State, authRequired bool, stop func() error) (*File, error) {
 	}
 
 	f := &File{start: v.WithLaterHistory(), stop: stop, authRequired: authRequired || s.NeedsToken()}
-	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+	v.Ascend(record.Span{}, func(e record.Entry) bool {
 		f.order = append(f.order, change{e.ModRevision, e.Key})
 		return true
 	})
@@ -129,7 +130,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		return w.err == nil
 	})
 	if w.revision < s.Revision() { // etcd continues after the last record, so there must be one for the last revision
-		w.addChange(&kv.Entry{ModRevision: s.Revision()}, true)
+		w.addChange(&record.Entry{ModRevision: s.Revision()}, true)
 	}
 	w.endBucket(keyBucket)
 
@@ -150,7 +151,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 }
 
 // addChange adds a change of a key. Revisions must not decrease.
-func (w *writer) addChange(e *kv.Entry, deleted bool) {
+func (w *writer) addChange(e *record.Entry, deleted bool) {
 	w.change++
 	if e.ModRevision != w.revision {
 		w.revision = e.ModRevision

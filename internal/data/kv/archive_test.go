@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"pontoon/internal/data/record"
 )
 
 // TestArchive compares an archive with a list of all events.
@@ -16,7 +18,7 @@ func TestArchive(t *testing.T) {
 		var a archive
 		maxBlock := rapid.SampledFrom([]int64{10, 1000, 200_000}).Draw(t, "size")
 		var all []event
-		present := map[string]record{}
+		present := map[string]record.Record{}
 		revision := int64(0)
 		t.Repeat(map[string]func(*rapid.T){
 			"change": func(t *rapid.T) {
@@ -79,7 +81,7 @@ func bothValues(Event, int) (next, prev bool) { return true, true }
 
 // sameEvent compares events, and treats empty values as equal to nil.
 func sameEvent(a, b Event) bool {
-	for _, e := range []*Entry{&a.Entry, &a.Prev, &b.Entry, &b.Prev} {
+	for _, e := range []*record.Entry{&a.Entry, &a.Prev, &b.Entry, &b.Prev} {
 		if len(e.Value) == 0 {
 			e.Value = nil
 		}
@@ -100,7 +102,7 @@ func TestBlockIsComplete(t *testing.T) {
 		{"the maximum size", 4 << 20, 6 << 20, 0, 1, true},
 		{"many new keys", 0, 0, 0, maxKeys, true},
 	} {
-		b := block{eventBytes: tt.events, bases: make([]record, tt.keys)}
+		b := block{eventBytes: tt.events, bases: make([]record.Record, tt.keys)}
 		b.baseBytes = tt.baseBytes
 		b.deletedBytes = tt.deleted
 		if b.isComplete(10<<20) != tt.want {
@@ -110,18 +112,18 @@ func TestBlockIsComplete(t *testing.T) {
 }
 
 // drawRecord returns a new record of a key.
-func drawRecord(t *rapid.T, key string, revision int64, prev record) record {
+func drawRecord(t *rapid.T, key string, revision int64, prev record.Record) record.Record {
 	length := rapid.OneOf(rapid.IntRange(0, 60), rapid.Just(pageSize/3), rapid.Just(2*pageSize)).Draw(t, "length")
-	e := Entry{
+	e := record.Entry{
 		Key: key, ModRevision: revision, CreateRevision: revision, Version: 1,
 		Lease: rapid.SampledFrom(append([]int64{0, 0, 1}, unusualLeases...)).Draw(t, "lease"),
 		Value: fmt.Appendf(nil, "%0*d", length, revision),
 	}
 	if prev != "" {
-		p := prev.entry()
+		p := prev.Entry()
 		e.CreateRevision, e.Version = p.CreateRevision, p.Version+1
 	}
-	return newRecord(&e)
+	return record.New(&e)
 }
 
 // heartbeat returns a Lease object of Kubernetes. Only two times in it change.

@@ -4,6 +4,8 @@ import (
 	"iter"
 	"slices"
 	"unique"
+
+	"pontoon/internal/data/record"
 )
 
 // The history records the author of each revision: the name of a token or a user, AnonymousName, or one of these.
@@ -39,18 +41,18 @@ type KeyChange struct {
 	Key     string // shares the memory of an entry, so clone it to keep it
 	Deleted bool
 
-	prev, next      record // for a recent event
-	block           *block // for an archived one
-	key, prevAt, at int    // packedEvent.key, packedEvent.prev and packedEvent.at
+	prev, next      record.Record // for a recent event
+	block           *block        // for an archived one
+	key, prevAt, at int           // packedEvent.key, packedEvent.prev and packedEvent.at
 }
 
 // Before returns the entry that the change replaced or deleted, without Expires, and whether there was one.
-func (c *KeyChange) Before() (Entry, bool) {
+func (c *KeyChange) Before() (record.Entry, bool) {
 	prev := c.prev
 	if c.block != nil {
 		prev = c.block.recordAfter(c.key, c.prevAt)
 	}
-	return prev.entry(), prev != noRecord
+	return prev.Entry(), prev != record.None
 }
 
 // Created reports whether the key did not exist before the change. It is cheaper than Before.
@@ -58,7 +60,7 @@ func (c *KeyChange) Created() bool {
 	if c.block != nil {
 		return c.block.version(c.key, c.prevAt).deleted
 	}
-	return c.prev == noRecord
+	return c.prev == record.None
 }
 
 // Leased reports whether the key had a lease both before and after the change, ignoring a side on which it did not
@@ -67,11 +69,11 @@ func (c *KeyChange) Leased() bool {
 	if c.block != nil {
 		return !c.block.isPermanent(c.key, c.prevAt) && !c.block.isPermanent(c.key, c.at)
 	}
-	return !c.prev.isPermanent() && !c.next.isPermanent()
+	return !isPermanent(c.prev) && !isPermanent(c.next)
 }
 
 // isPermanent reports whether a record exists and has no lease.
-func (r record) isPermanent() bool { return r != noRecord && r.entry().Lease == 0 }
+func isPermanent(r record.Record) bool { return r != record.None && r.Entry().Lease == 0 }
 
 // Backward returns the revisions up to the given one, newest first. A Revision is valid only until the next one is
 // returned.
@@ -97,14 +99,14 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 		}
 
 		for _, e := range slices.Backward(h.events) {
-			if !add(e.revision, e.author, KeyChange{Key: e.key(), Deleted: e.next == noRecord, prev: e.prev, next: e.next}) {
+			if !add(e.revision, e.author, KeyChange{Key: e.key(), Deleted: e.next == record.None, prev: e.prev, next: e.next}) {
 				return
 			}
 		}
 		for i := min(h.archive.find(to), h.archive.len()-1); i >= 0; i-- {
 			b := h.archive.block(i)
 			for e := range b.backward() {
-				change := KeyChange{Key: b.bases[e.key].key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev, at: e.at}
+				change := KeyChange{Key: b.bases[e.key].Key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev, at: e.at}
 				if !add(e.revision, b.authors[e.author], change) {
 					return
 				}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // The benchmarks use keys of 12 and values of 128 bytes.
@@ -322,7 +324,7 @@ func BenchmarkApplyTxn(b *testing.B) {
 		txn.If[0] = Compare{Key: keys[i%1000], Target: TargetVersion, Op: Greater}
 		txn.Then[0] = TxnOp{Op: OpPut, Key: keys[i%1000], Value: value}
 		txn.Then[1] = TxnOp{Op: OpPut, Key: keys[(i+1)%1000], Value: value}
-		txn.Then[2] = TxnOp{Op: OpGet, Span: SingleKey(keys[(i+2)%1000])}
+		txn.Then[2] = TxnOp{Op: OpGet, Span: record.SingleKey(keys[(i+2)%1000])}
 		results = s.Apply(uint64(i), &batch, results[:0])
 	}
 }
@@ -361,7 +363,7 @@ func BenchmarkView(b *testing.B) {
 	present, _ := s.View(0)
 	undone := past()
 	undone.prepare()
-	span := Prefix("key-005")
+	span := record.Prefix("key-005")
 	for _, v := range []struct {
 		name string
 		view *View
@@ -483,5 +485,5 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	once("revoke", Command{Op: OpRevoke, Lease: 1})
 	s = full
 	run("", n, func(i int) Command { return put(benchKey(i), "") })
-	once("delete-prefix", Command{Op: OpDeleteRange, Span: Prefix("key")})
+	once("delete-prefix", Command{Op: OpDeleteRange, Span: record.Prefix("key")})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // Most changes modify only a few bytes of a large value. So the older part of the history is stored in blocks,
@@ -31,7 +32,7 @@ const (
 	fullPage = pageSize - 2<<10 // size at which a page is complete, so that most pages do not grow beyond pageSize
 
 	// baseOverhead is the memory for a base record in bytes, in addition to its length: a string header, and rounding
-	// by the allocator. A deleted key must not need more memory here than it did in the data (see entryMemory).
+	// by the allocator. A deleted key must not need more memory here than it did in the data (see record.Overhead).
 	baseOverhead = 20
 )
 
@@ -48,14 +49,14 @@ type blockTotals struct {
 // events are added to the original.
 type block struct {
 	blockTotals
-	first      int64         // the revision of the first event
-	bases      []record      // indexed by key number
-	authors    []string      // indexed by author number
-	pages      []page        // complete pages
-	tail       page          // the page that is still growing
-	eventBytes int64         // size of all pages
-	sum        uint64        // sum of the hashes of base records, authors and complete pages, modulo 2^64
-	tailSum    xxhash.Digest // of tail.events, computed when they were added
+	first      int64           // the revision of the first event
+	bases      []record.Record // indexed by key number
+	authors    []string        // indexed by author number
+	pages      []page          // complete pages
+	tail       page            // the page that is still growing
+	eventBytes int64           // size of all pages
+	sum        uint64          // sum of the hashes of base records, authors and complete pages, modulo 2^64
+	tailSum    xxhash.Digest   // of tail.events, computed when they were added
 	keys       *blockKeys
 }
 
@@ -94,7 +95,7 @@ type packedEvent struct {
 }
 
 // newBlock returns a block with these base records and pages, at least one of each.
-func newBlock(totals blockTotals, authors []string, bases []record, pages []page) block {
+func newBlock(totals blockTotals, authors []string, bases []record.Record, pages []page) block {
 	n := len(pages) - 1
 	b := block{
 		blockTotals: totals,
@@ -106,7 +107,7 @@ func newBlock(totals blockTotals, authors []string, bases []record, pages []page
 		sum:         hashAuthors(authors),
 	}
 	for _, r := range bases {
-		b.sum += r.hash()
+		b.sum += r.Hash()
 	}
 	for i := range b.pages {
 		b.sum += b.pages[i].hash()
@@ -188,7 +189,7 @@ func (b *block) add(e *event) {
 	author := b.authorNumber(e.author)
 	difference := b.keys.buffer[:0]
 	length := 0
-	if e.next != noRecord {
+	if e.next != record.None {
 		difference = appendDifference(difference, b.bases[key], e.next)
 		length = 1 + len(difference)
 	}
@@ -209,7 +210,7 @@ func (b *block) add(e *event) {
 
 	b.last = e.revision
 	b.events++
-	if e.next == noRecord {
+	if e.next == record.None {
 		b.deletedBytes += int64(len(e.prev)) + baseOverhead
 	}
 	if e.prev == b.bases[key] { // until now, the record was in memory anyway, as the current entry or in a later event
@@ -225,7 +226,7 @@ func (b *block) indexKeys() {
 		latest:  b.latest(),
 	}
 	for i, base := range b.bases {
-		b.keys.numbers[base.key()] = i
+		b.keys.numbers[base.Key()] = i
 	}
 	for i, name := range b.authors {
 		b.keys.authors[name] = i
@@ -246,14 +247,14 @@ func (b *block) authorNumber(name string) int {
 }
 
 // keyNumber returns the number of a key. If the key has none yet, r becomes its base record.
-func (b *block) keyNumber(r record) int {
-	number, ok := b.keys.numbers[r.key()]
+func (b *block) keyNumber(r record.Record) int {
+	number, ok := b.keys.numbers[r.Key()]
 	if !ok {
 		number = len(b.bases)
 		b.bases = append(b.bases, r)
 		b.baseBytes += baseOverhead
-		b.sum += r.hash()
-		b.keys.numbers[r.key()] = number
+		b.sum += r.Hash()
+		b.keys.numbers[r.Key()] = number
 		b.keys.latest = append(b.keys.latest, -1)
 	}
 	return number
@@ -334,7 +335,7 @@ func (b *block) changedAfter(revision int64) iter.Seq2[int, int] {
 // ofKey returns the positions of the first and the last event of a key from a revision on, and whether there are any.
 // The events remain packed, because a block can have thousands of versions of a large value.
 func (b *block) ofKey(key string, from int64) (first, last int, ok bool) {
-	number := slices.IndexFunc(b.bases, func(r record) bool { return r.key() == key })
+	number := slices.IndexFunc(b.bases, func(r record.Record) bool { return r.Key() == key })
 	if number < 0 {
 		return 0, 0, false
 	}
@@ -365,7 +366,7 @@ func (b *block) unpack(e packedEvent) *event {
 // state before the block.
 func (b *block) version(key, at int) packedEvent {
 	if at < 0 {
-		createdInBlock := b.bases[key].entry().ModRevision >= b.first
+		createdInBlock := b.bases[key].Entry().ModRevision >= b.first
 		return packedEvent{key: key, deleted: createdInBlock}
 	}
 	e, _ := b.read(at)
@@ -373,20 +374,20 @@ func (b *block) version(key, at int) packedEvent {
 }
 
 // recordAfter returns the record of a key after its event at a position, or before the block if the position is -1.
-func (b *block) recordAfter(key, at int) record {
+func (b *block) recordAfter(key, at int) record.Record {
 	e := b.version(key, at)
 	base := b.bases[key]
 	switch {
 	case e.deleted:
-		return noRecord
+		return record.None
 	case len(e.difference) == 0:
 		return base
 	}
 	entry := patchedEntry(make([]byte, 0, len(base)+len(e.difference)), base, e.revision, e.difference)
-	return newRecord(&entry)
+	return record.New(&entry)
 }
 
-// isPermanent returns recordAfter(key, at).isPermanent(), without rebuilding the value.
+// isPermanent returns isPermanent(recordAfter(key, at)), without rebuilding the value.
 func (b *block) isPermanent(key, at int) bool {
 	e := b.version(key, at)
 	var n [3]int64 // see appendDifference
@@ -396,11 +397,11 @@ func (b *block) isPermanent(key, at int) bool {
 	if lease := n[2]; lease != 0 {
 		return lease == 1
 	}
-	return !e.deleted && b.bases[key].isPermanent()
+	return !e.deleted && isPermanent(b.bases[key])
 }
 
 // entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is reused.
-func (b *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
+func (b *block) entryAfter(e packedEvent, buffer *[]byte) record.Entry {
 	entry := patchedEntry((*buffer)[:0], b.bases[e.key], e.revision, e.difference)
 	*buffer = entry.Value
 	return entry
@@ -412,12 +413,12 @@ func (b *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
 //	uvarint  version; minus that of the base record if the key was created at the same revision
 //	uvarint  0 if the lease is the same, otherwise 1 plus its ID, modulo 2^64; no lease has the ID -1
 //	         patch for the value, by appendPatch
-func appendDifference(dst []byte, base, next record) []byte {
+func appendDifference(dst []byte, base, next record.Record) []byte {
 	if base == next {
 		return dst
 	}
-	before := base.entry()
-	after := next.entry()
+	before := base.Entry()
+	after := next.Entry()
 
 	var age, lease int64
 	version := after.Version - before.Version
@@ -434,8 +435,8 @@ func appendDifference(dst []byte, base, next record) []byte {
 
 // patchedEntry returns the entry of a revision, from its difference to base. It appends the value to buffer, which must
 // be empty.
-func patchedEntry(buffer []byte, base record, revision int64, difference []byte) Entry {
-	e := base.entry()
+func patchedEntry(buffer []byte, base record.Record, revision int64, difference []byte) record.Entry {
+	e := base.Entry()
 	if len(difference) == 0 {
 		e.Value = append(buffer, e.Value...)
 		return e

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // readBlock reads a snapshot with correct checksums, whose archive has one page with two events for revisions 2 and 3.
@@ -17,9 +18,9 @@ func readBlock(t *testing.T, events []byte) (*State, error) {
 	withEvents := func(events []byte) *State {
 		s := NewState()
 		s.revision = 3
-		base := newRecord(&Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
+		base := record.New(&record.Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
 		totals := blockTotals{last: 3, events: 2}
-		s.history.archive.append(newBlock(totals, []string{"app"}, []record{base}, []page{{2, events}}))
+		s.history.archive.append(newBlock(totals, []string{"app"}, []record.Record{base}, []page{{2, events}}))
 		return s
 	}
 
@@ -71,7 +72,7 @@ func FuzzBlock(f *testing.F) {
 			return
 		}
 		for c := range s.History().Revisions(0) {
-			if c.In(SingleKey("k")).Len() != c.Len() {
+			if c.In(record.SingleKey("k")).Len() != c.Len() {
 				t.Errorf("revision %d has events of other keys", c.Revision())
 			}
 		}
@@ -82,7 +83,7 @@ func FuzzBlock(f *testing.F) {
 func TestEventOfUnknownKey(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("k", "v"))
-	s.history.events[0].next = pivot("unknown")
+	s.history.events[0].next = record.Pivot("unknown")
 	if _, _, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s))); !errors.Is(err, codec.ErrCorrupt) {
 		t.Errorf("got %v", err)
 	}
@@ -91,10 +92,10 @@ func TestEventOfUnknownKey(t *testing.T) {
 // fillPages adds an event for each key, which fills a page.
 func fillPages(s *block, revision int64, keys ...string) {
 	for _, key := range keys {
-		e := Entry{Key: key, CreateRevision: 1, ModRevision: 1, Version: 1}
-		prev := newRecord(&e)
+		e := record.Entry{Key: key, CreateRevision: 1, ModRevision: 1, Version: 1}
+		prev := record.New(&e)
 		e.Value, e.ModRevision, e.Version = bytes.Repeat([]byte(key), pageSize), revision, 2
-		s.add(&event{revision: revision, prev: prev, next: newRecord(&e)})
+		s.add(&event{revision: revision, prev: prev, next: record.New(&e)})
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // check verifies an archive from a snapshot of the given revision. Checksums only show that the archive has not changed
@@ -65,19 +66,19 @@ func (b *block) canUnpack(e *packedEvent) bool {
 	case !e.deleted:
 		return len(e.difference) == 0 || isDifference(b.bases[e.key], e.difference)
 	case e.prev < 0:
-		return b.recordAfter(e.key, e.prev) != noRecord
+		return b.recordAfter(e.key, e.prev) != record.None
 	}
 	prev, _ := b.read(e.prev)
 	return !prev.deleted
 }
 
 // isDifference reports whether b has the format of appendDifference, and its patch fits the value of base.
-func isDifference(base record, b []byte) bool {
+func isDifference(base record.Record, b []byte) bool {
 	in := codec.Decoder(b)
 	for range 3 { // age, version and lease
 		codec.Number(&in, new(uint64))
 	}
-	for left := uint64(len(base.entry().Value)); in.Remaining() > 0; {
+	for left := uint64(len(base.Entry().Value)); in.Remaining() > 0; {
 		var keep, skip uint64
 		var added []byte
 		codec.Number(&in, &keep)

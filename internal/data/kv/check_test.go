@@ -3,6 +3,8 @@ package kv
 import (
 	"testing"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // full returns a state that uses all of its parts.
@@ -27,9 +29,9 @@ func TestCheckDetectsDamage(t *testing.T) {
 	for name, damage := range map[string]func(*State){
 		"bytes":         func(s *State) { s.bytes++ },
 		"hash sum":      func(s *State) { s.sum++ },
-		"missing entry": func(s *State) { s.items.Delete(pivot("a")) },
+		"missing entry": func(s *State) { s.items.Delete(record.Pivot("a")) },
 		"wrong entry": func(s *State) {
-			s.items.Set(newRecord(&Entry{Key: "a", ModRevision: 1, CreateRevision: 1, Version: 1}))
+			s.items.Set(record.New(&record.Entry{Key: "a", ModRevision: 1, CreateRevision: 1, Version: 1}))
 		},
 		"remaining changes":           func(s *State) { s.changes = []event{{}} },
 		"missing lease":               func(s *State) { s.leases.drop(1) },

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // Format of a log entry:
@@ -172,7 +173,7 @@ func (cmd *Command) codeField(c *codec.Coder, f field) {
 	case fieldLease:
 		codec.Number(c, &cmd.Lease)
 	case fieldSpan:
-		cmd.Span.code(c)
+		codeSpan(c, &cmd.Span)
 	case fieldTxn:
 		if codec.Present(c, &cmd.Txn) {
 			cmd.Txn.code(c, 0)
@@ -220,7 +221,7 @@ func (cmd *Command) codeRequest(c *codec.Coder) {
 	}
 }
 
-func (s *Span) code(c *codec.Coder) {
+func codeSpan(c *codec.Coder, s *record.Span) {
 	c.String(&s.Start)
 	c.String(&s.End)
 }
@@ -275,7 +276,7 @@ func (t *Txn) code(c *codec.Coder, depth int) {
 func (m *Compare) code(c *codec.Coder) {
 	c.String(&m.Key)
 	if m.Key == "" {
-		m.Span.code(c)
+		codeSpan(c, &m.Span)
 	}
 	codec.Number(c, &m.Target)
 	codec.Number(c, &m.Op)
@@ -298,9 +299,9 @@ func (o *TxnOp) code(c *codec.Coder, depth int) {
 		c.Bool(&o.KeepValue)
 		c.Bool(&o.KeepLease)
 	case OpDeleteRange:
-		o.Span.code(c)
+		codeSpan(c, &o.Span)
 	case OpGet:
-		o.Span.code(c)
+		codeSpan(c, &o.Span)
 		codec.Number(c, &o.Limit)
 		c.Bool(&o.KeysOnly)
 	case OpTxn:
@@ -328,7 +329,7 @@ func (r *Result) code(c *codec.Coder) {
 	c.Bool(&r.Replayed)
 	c.Duration(&r.Window, MaxTTL)
 	codec.Number(c, &r.Deleted)
-	r.Entry.code(c)
+	codeEntry(c, &r.Entry)
 	if codec.Present(c, &r.Lease) {
 		r.Lease.code(c)
 	}
@@ -337,7 +338,7 @@ func (r *Result) code(c *codec.Coder) {
 	}
 }
 
-func (e *Entry) code(c *codec.Coder) {
+func codeEntry(c *codec.Coder, e *record.Entry) {
 	c.String(&e.Key)
 	codec.Number(c, &e.CreateRevision)
 	codec.Number(c, &e.ModRevision)
@@ -364,13 +365,13 @@ func (t *TxnResult) code(c *codec.Coder) {
 
 func (o *OpResult) code(c *codec.Coder) {
 	codec.Number(c, &o.Op)
-	o.Entry.code(c)
+	codeEntry(c, &o.Entry)
 	c.Bool(&o.Existed)
 	c.Bool(&o.Skipped)
 	codec.Number(c, &o.Deleted)
 	codec.Number(c, &o.Count)
-	codec.List(c, &o.Items, func(e *Entry) {
-		e.code(c)
+	codec.List(c, &o.Items, func(e *record.Entry) {
+		codeEntry(c, e)
 		c.Bytes(&e.Value)
 	})
 }

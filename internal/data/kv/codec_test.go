@@ -19,6 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // A golden file was written by the version in its name. It is created once and never changes,
@@ -81,7 +82,7 @@ func goldenOps() Batch {
 		{Op: OpDelete, Key: "a", If: Precondition{Kind: CheckNoneOf, Revisions: []int64{18}}, IdempotencyKey: once("\x00\xff", 0)},
 		{Op: OpDelete, Key: "a", IdempotencyKey: once(strings.Repeat("o", MaxIdempotencyKey), 1)},
 		{Op: OpDeleteRange},
-		{Op: OpDeleteRange, Span: Prefix("b/"), IdempotencyKey: once("range", 2)},
+		{Op: OpDeleteRange, Span: record.Prefix("b/"), IdempotencyKey: once("range", 2)},
 		{Op: OpTxn, Txn: &Txn{}},
 		{Op: OpTxn, Wall: wall, IdempotencyKey: once("txn", 3), Txn: &Txn{
 			If: []Compare{
@@ -90,11 +91,11 @@ func goldenOps() Batch {
 				{Key: "a", Target: TargetVersion, Op: Less, Number: -1},
 				{Key: "a", Target: TargetValue, Op: Greater, Value: []byte("v")},
 				{Key: "a", Target: TargetExists, Op: Equal, Number: 1},
-				{Span: Prefix("a"), Target: TargetLease, Op: Equal, Number: 7},
+				{Span: record.Prefix("a"), Target: TargetLease, Op: Equal, Number: 7},
 			},
 			Then: []TxnOp{
-				{Op: OpGet, Span: SingleKey("a"), Limit: 1},
-				{Op: OpDeleteRange, Span: Span{"a", "c"}},
+				{Op: OpGet, Span: record.SingleKey("a"), Limit: 1},
+				{Op: OpDeleteRange, Span: between("a", "c")},
 				{Op: OpPut, Key: "a", Value: []byte("1"), TTL: time.Millisecond},
 				{Op: OpPut, Key: "b", Value: []byte("2"), Lease: 7, CreateOnly: true},
 				{Op: OpPut, Key: "c", Value: []byte{}, KeepLease: true},
@@ -102,7 +103,7 @@ func goldenOps() Batch {
 				{Op: OpPut, Key: "d", Value: []byte{}, TTL: time.Minute, KeepLease: true},
 				{Op: OpGet, KeysOnly: true},
 			},
-			Else: []TxnOp{{Op: OpGet, Span: Prefix("\xff"), Limit: 1000, KeysOnly: true}, {Op: OpTxn, Txn: &Txn{
+			Else: []TxnOp{{Op: OpGet, Span: record.Prefix("\xff"), Limit: 1000, KeysOnly: true}, {Op: OpTxn, Txn: &Txn{
 				If:   []Compare{{Target: TargetVersion, Op: Greater}},
 				Then: []TxnOp{{Op: OpTxn, Txn: &Txn{}}},
 				Else: []TxnOp{{Op: OpDeleteRange}},
@@ -186,13 +187,13 @@ func TestBatchRoundTrip(t *testing.T) {
 		"nothing":     {},
 		"no commands": {Member: 1, Incarnation: 2, Seq: 3},
 		"extremes": {Member: 1<<64 - 1, Incarnation: 1<<64 - 1, Seq: 1<<64 - 1, Commands: []Command{
-			{Op: OpPut, Key: strings.Repeat("\x00", MaxKeySize), Value: make([]byte, 1<<20)},
-			{Op: OpDelete, Key: strings.Repeat("\xff", MaxKeySize)},
+			{Op: OpPut, Key: strings.Repeat("\x00", record.MaxKeySize), Value: make([]byte, 1<<20)},
+			{Op: OpDelete, Key: strings.Repeat("\xff", record.MaxKeySize)},
 		}},
 		"golden":      goldenBatch(),
 		"golden, ops": goldenOps(),
 		"large ops": {Commands: []Command{
-			{Op: OpDeleteRange, Span: Span{strings.Repeat("s", MaxKeySize+1), strings.Repeat("t", MaxKeySize+1)}},
+			{Op: OpDeleteRange, Span: between(strings.Repeat("s", record.MaxKeySize+1), strings.Repeat("t", record.MaxKeySize+1))},
 			txn(Txn{SeparateRevisions: true, Then: slices.Repeat([]TxnOp{opPut("k", "v")}, 50_000)}),
 			{Op: OpPut, Key: "k", Value: []byte{}, If: Precondition{Kind: CheckNoneOf, Revisions: make([]int64, MaxRevisions)}},
 		}},
@@ -296,7 +297,7 @@ func sealed(content ...byte) []byte {
 // These entries are invalid despite a valid checksum. The first four bytes are node, incarnation,
 // seq and the number of commands.
 func TestDecodeBatchErrors(t *testing.T) {
-	long := strings.Repeat("k", MaxKeySize+1)
+	long := strings.Repeat("k", record.MaxKeySize+1)
 	tests := []struct {
 		name string
 		data []byte
@@ -442,16 +443,16 @@ func drawTTL(t *rapid.T) time.Duration {
 	return time.Duration(rapid.Int64Range(1, 1<<18).Draw(t, "TTL")) * time.Millisecond
 }
 
-func drawSpan(t *rapid.T) Span {
+func drawSpan(t *rapid.T) record.Span {
 	switch rapid.IntRange(0, 3).Draw(t, "span") {
 	case 0:
-		return SingleKey(drawKey(t))
+		return record.SingleKey(drawKey(t))
 	case 1:
-		return Prefix(rapid.SampledFrom([]string{"k", "k1", "a", "/\xff"}).Draw(t, "prefix"))
+		return record.Prefix(rapid.SampledFrom([]string{"k", "k1", "a", "/\xff"}).Draw(t, "prefix"))
 	case 2:
-		return Span{}
+		return record.Span{}
 	}
-	return Span{drawKey(t), drawKey(t)}
+	return between(drawKey(t), drawKey(t))
 }
 
 func drawPrecondition(t *rapid.T) Precondition {
@@ -539,7 +540,7 @@ func TestAnyBatchRoundTrip(t *testing.T) {
 func TestAppendCommandOmitsUnusedFields(t *testing.T) {
 	full := Command{
 		Key: "k", Value: []byte("v"), If: Precondition{Kind: CheckExists}, TTL: time.Second, Lease: 7, Wall: 8,
-		Span: Prefix("p"), Txn: &Txn{Then: []TxnOp{{
+		Span: record.Prefix("p"), Txn: &Txn{Then: []TxnOp{{
 			Op: OpDeleteRange, Key: "k", Value: []byte("v"), TTL: time.Second, Lease: 7,
 			CreateOnly: true, Limit: 3, KeysOnly: true,
 		}}}, Advance: ClockAdvance{1, 2, 3, 4, []int64{5}},
@@ -565,10 +566,10 @@ func TestAppendCommandOmitsUnusedFields(t *testing.T) {
 
 // goldenResults has every part of a stored result, each with and without a value.
 func goldenResults() []Result {
-	entry := Entry{
+	entry := record.Entry{
 		Key: "\x00\xff", CreateRevision: 300, ModRevision: 1<<63 - 1, Version: 2, Lease: 7, Expires: 1_790_000_000_123,
 	}
-	plain := Entry{Key: "k", CreateRevision: 1, ModRevision: 1, Version: 1}
+	plain := record.Entry{Key: "k", CreateRevision: 1, ModRevision: 1, Version: 1}
 	read, empty := entry, plain
 	read.Value, empty.Value = []byte("value"), []byte{}
 	return []Result{
@@ -590,7 +591,7 @@ func goldenResults() []Result {
 			{Op: OpDeleteRange},
 			{Op: OpDeleteRange, Deleted: 300},
 			{Op: OpGet},
-			{Op: OpGet, Items: []Entry{read, empty}, Count: 300},
+			{Op: OpGet, Items: []record.Entry{read, empty}, Count: 300},
 			{Op: OpTxn}, {Op: OpTxn, Existed: true},
 		}}},
 	}

@@ -1,14 +1,14 @@
 package kv
 
 import (
-	"cmp"
 	"slices"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // Limits of the formats. Those of the API are lower or equal.
 const (
-	MaxKeySize        = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
 	MaxValueSize      = 32 << 20             // bytes; flags set lower limits for clients
 	MaxTTL            = 366 * 24 * time.Hour // of a lease
 	MaxIdempotencyKey = 255                  // bytes of an idempotency key
@@ -37,7 +37,7 @@ type Command struct {
 	// shows when a new lease expires (until the first clock advance), and determines how long restored tokens remain
 	// valid.
 	Wall    int64
-	Span    Span         // OpDeleteRange
+	Span    record.Span  // OpDeleteRange
 	Txn     *Txn         // OpTxn
 	Advance ClockAdvance // OpAdvanceClock
 	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op that has a sender (see
@@ -101,52 +101,6 @@ const (
 	CheckNoneOf  Check = 4 // If-None-Match: "17": the key does not exist, or has none of these mod revisions
 )
 
-// Span is a range of keys: Start ≤ key < End in byte order. An empty End means no upper limit, so
-// the zero Span contains all keys.
-type Span struct{ Start, End string }
-
-// Prefix returns the span of all keys that start with p.
-func Prefix(p string) Span {
-	end := []byte(p)
-	for len(end) > 0 && end[len(end)-1] == 0xff {
-		end = end[:len(end)-1]
-	}
-	if len(end) > 0 {
-		end[len(end)-1]++
-	}
-	return Span{p, string(end)}
-}
-
-// Contains reports whether key is in the span.
-func (s Span) Contains(key string) bool { return key >= s.Start && (s.End == "" || key < s.End) }
-
-// Empty reports whether the span cannot contain any key.
-func (s Span) Empty() bool { return s.End != "" && s.Start >= s.End }
-
-// MergeSpans returns spans that contain the same keys, ascending and disjoint. It reuses the slice.
-func MergeSpans(spans []Span) []Span {
-	spans = slices.DeleteFunc(spans, Span.Empty)
-	slices.SortFunc(spans, func(a, b Span) int { return cmp.Compare(a.Start, b.Start) })
-	merged := spans[:0]
-	for _, span := range spans {
-		if len(merged) == 0 {
-			merged = append(merged, span)
-			continue
-		}
-
-		last := &merged[len(merged)-1]
-		if last.End == "" {
-			break // it already contains all later keys
-		}
-		if last.End < span.Start {
-			merged = append(merged, span)
-		} else if span.End == "" || span.End > last.End {
-			last.End = span.End
-		}
-	}
-	return merged
-}
-
 // Txn is a transaction. If all comparisons hold, it executes the operations in Then, otherwise
 // those in Else: all of them at one revision, or none.
 //
@@ -173,7 +127,7 @@ type Txn struct {
 // version are 0. It has no value: "!=" is true for any Value, and the other operators are false.
 type Compare struct {
 	Key    string
-	Span   Span // if Key is empty: the comparison must hold for every key in it, or for an absent key if it has none
+	Span   record.Span // if Key is empty: the comparison must hold for every key in it, or for an absent key if it has none
 	Target Target
 	Op     CompareOp
 	Number int64  // for all targets except TargetValue; for TargetExists 0 or 1
@@ -221,16 +175,13 @@ type TxnOp struct {
 	// holder is still renewing the lease successfully.
 	KeepValue, KeepLease bool
 
-	Span     Span // OpDeleteRange, OpGet
-	Limit    int  // OpGet: maximum number of entries, less than 2^31; zero means MaxTxnItems
-	KeysOnly bool // OpGet: omit the values
-	Txn      *Txn // OpTxn: without SeparateRevisions and CountsOnly
+	Span     record.Span // OpDeleteRange, OpGet
+	Limit    int         // OpGet: maximum number of entries, less than 2^31; zero means MaxTxnItems
+	KeysOnly bool        // OpGet: omit the values
+	Txn      *Txn        // OpTxn: without SeparateRevisions and CountsOnly
 
 	holds bool // OpTxn: whether its comparisons hold; set by State.plan
 }
-
-// SingleKey returns the span that contains only key.
-func SingleKey(key string) Span { return Span{key, key + "\x00"} }
 
 // Limits of what all gets of one transaction can return together. A transaction that exceeds them
 // has no effect, and returns RefusedTooLarge. MaxTxnItems also limits the number of keys in the
@@ -298,7 +249,7 @@ type Result struct {
 	// Entry is the stored entry for OpPut, and the deleted one for OpDelete. With RefusedCondition,
 	// it is the current one. It is zero if there is none. Value is the state's own memory, and nil
 	// if Replayed is set.
-	Entry Entry
+	Entry record.Entry
 	// Existed reports whether the key existed before.
 	Existed bool
 	// Duplicate reports that the batch had already been applied, so that the command had no effect.
@@ -333,11 +284,11 @@ type TxnResult struct {
 // OpResult is the result of one TxnOp.
 type OpResult struct {
 	Op      Op
-	Entry   Entry // OpPut: the stored entry
-	Existed bool  // OpPut: the key existed. OpTxn: its comparisons held; the results of its operations follow
-	Skipped bool  // OpPut: skipped because of CreateOnly
-	Deleted int64 // OpDeleteRange: number of keys
-	Items   []Entry
+	Entry   record.Entry // OpPut: the stored entry
+	Existed bool         // OpPut: the key existed. OpTxn: its comparisons held; the results of its operations follow
+	Skipped bool         // OpPut: skipped because of CreateOnly
+	Deleted int64        // OpDeleteRange: number of keys
+	Items   []record.Entry
 	Count   int // OpGet: number of keys in the span, regardless of the limit
 }
 
@@ -368,6 +319,6 @@ func (l *Lease) Remaining(now int64) time.Duration {
 type Event struct {
 	Revision int64
 	Deleted  bool
-	Entry    Entry // the stored entry; for a delete, only Key and ModRevision, which is Revision
-	Prev     Entry // the entry before the change; ModRevision is 0 if there was none
+	Entry    record.Entry // the stored entry; for a delete, only Key and ModRevision, which is Revision
+	Prev     record.Entry // the entry before the change; ModRevision is 0 if there was none
 }

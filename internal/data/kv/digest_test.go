@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"pontoon/internal/data/record"
 )
 
 // Two replicas of one log must have the same digest at every checkpoint, even if one of them was
@@ -85,13 +87,13 @@ func restarted(t *rapid.T, m *machine, s *State) *State {
 
 // TestTraceCoversResults changes each number and flag of a result and expects another trace.
 func TestTraceCoversResults(t *testing.T) {
-	entry := Entry{CreateRevision: 1, ModRevision: 2, Version: 3, Lease: 4, Expires: 5}
+	entry := record.Entry{CreateRevision: 1, ModRevision: 2, Version: 3, Lease: 4, Expires: 5}
 	r := Result{
 		Revision: 1, Entry: entry, Window: time.Second, Deleted: 2,
 		Lease: &Lease{ID: 1, TTL: time.Second, Deadline: 3, Expires: 4, Keys: 5},
 		Txn: &TxnResult{Put: 1, Deleted: 2, Skipped: 3, Ops: []OpResult{
 			{Op: OpPut, Entry: entry},
-			{Op: OpGet, Items: []Entry{entry, {Key: "k", Value: []byte("v"), ModRevision: 1, Lease: 1}}, Count: 2},
+			{Op: OpGet, Items: []record.Entry{entry, {Key: "k", Value: []byte("v"), ModRevision: 1, Lease: 1}}, Count: 2},
 		}},
 	}
 	digest := func() uint64 {
@@ -157,15 +159,15 @@ func TestWriteSnapshotDetectsFlippedBits(t *testing.T) {
 
 func detectFlippedBits(t *testing.T, s *State) {
 	var memory [][]byte
-	s.items.Scan(func(r record) bool { memory = append(memory, r.bytes()); return true })
+	s.items.Scan(func(r record.Record) bool { memory = append(memory, r.Bytes()); return true })
 	for _, e := range s.history.events {
-		memory = append(memory, e.prev.bytes())
+		memory = append(memory, e.prev.Bytes())
 	}
 	for i := range s.history.archive.len() {
 		block := s.history.archive.block(i)
 		memory = append(memory, block.tail.events)
 		for _, r := range block.bases {
-			memory = append(memory, r.bytes())
+			memory = append(memory, r.Bytes())
 		}
 	}
 	write := func() (err error) {

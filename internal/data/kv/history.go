@@ -10,18 +10,19 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // event is one change of one key. At most one of its records is empty. It shares them with the
 // events before and after it, and with the current entries, so it needs no copies.
 type event struct {
 	revision   int64
-	prev, next record // before and after the change
-	author     string // see Command.author
-	hash       uint64 // result of checksum when the event was created
+	prev, next record.Record // before and after the change
+	author     string        // see Command.author
+	hash       uint64        // result of checksum when the event was created
 }
 
-func (e *event) key() string { return cmp.Or(e.next, e.prev).key() }
+func (e *event) key() string { return cmp.Or(e.next, e.prev).Key() }
 
 // size returns how many bytes the event occupies: its own memory, and the record that only it keeps
 // in memory.
@@ -30,7 +31,7 @@ func (e *event) size() int64 { return 64 + int64(len(e.prev)) }
 // checksum excludes next, because that is either prev of the key's following event, or the current
 // entry.
 func (e *event) checksum() uint64 {
-	return codec.Fold(e.prev.hash(), uint64(e.revision), xxhash.Sum64String(e.author))
+	return codec.Fold(e.prev.Hash(), uint64(e.revision), xxhash.Sum64String(e.author))
 }
 
 // history has the latest events, in ascending order of revision and key. It is complete for all
@@ -182,7 +183,7 @@ func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
 	for b, packed := range h.archived(from) {
 		base := b.bases[packed.key]
 		e := Event{Revision: packed.revision, Deleted: packed.deleted}
-		e.Entry.Key = base.key()
+		e.Entry.Key = base.Key()
 		e.Entry.ModRevision = packed.revision
 
 		before := b.version(packed.key, packed.prev)
@@ -259,7 +260,7 @@ func (c Changes) Bytes() (size int64) {
 }
 
 // In returns the changes of keys in the span. It takes logarithmic time.
-func (c Changes) In(span Span) Changes {
+func (c Changes) In(span record.Span) Changes {
 	start := sort.Search(len(c.events), func(i int) bool { return c.events[i].key() >= span.Start })
 	events := c.events[start:]
 	end := sort.Search(len(events), func(i int) bool { return !span.Contains(events[i].key()) })
@@ -269,7 +270,7 @@ func (c Changes) In(span Span) Changes {
 // Split separates puts from deletes.
 func (c Changes) Split() (puts, deletes Changes) {
 	for _, e := range c.events {
-		if e.next != noRecord {
+		if e.next != record.None {
 			puts.events = append(puts.events, e)
 		}
 	}
@@ -279,7 +280,7 @@ func (c Changes) Split() (puts, deletes Changes) {
 	case c.Len():
 		return c, deletes
 	}
-	isPut := func(e event) bool { return e.next != noRecord }
+	isPut := func(e event) bool { return e.next != record.None }
 	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), isPut)}
 }
 
@@ -324,28 +325,28 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 // Before returns the entry that a key had at revision, if the key has changed since, without
 // Expires. It returns false if the key did not exist then, or has not changed. revision must be at
 // least Compacted. Before reads all events after revision.
-func (h History) Before(key string, revision int64) (Entry, bool) {
+func (h History) Before(key string, revision int64) (record.Entry, bool) {
 	for i := h.archive.find(revision + 1); i < h.archive.len(); i++ {
 		b := h.archive.block(i)
 		if first, _, ok := b.ofKey(key, revision+1); ok {
 			e, _ := b.read(first)
 			prev := b.recordAfter(e.key, e.prev)
-			return prev.entry(), prev != noRecord
+			return prev.Entry(), prev != record.None
 		}
 	}
 	for _, e := range h.recent(revision + 1) {
 		if e.key() == key {
-			return e.prev.entry(), e.prev != noRecord
+			return e.prev.Entry(), e.prev != record.None
 		}
 	}
-	return Entry{}, false
+	return record.Entry{}, false
 }
 
 // event converts e for clients.
 func (e *event) event() Event {
-	prev := e.prev.entry()
-	if e.next == noRecord {
-		return Event{Revision: e.revision, Deleted: true, Entry: Entry{Key: prev.Key, ModRevision: e.revision}, Prev: prev}
+	prev := e.prev.Entry()
+	if e.next == record.None {
+		return Event{Revision: e.revision, Deleted: true, Entry: record.Entry{Key: prev.Key, ModRevision: e.revision}, Prev: prev}
 	}
-	return Event{Revision: e.revision, Entry: e.next.entry(), Prev: prev}
+	return Event{Revision: e.revision, Entry: e.next.Entry(), Prev: prev}
 }

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"unsafe"
+
+	"pontoon/internal/data/record"
 )
 
 func TestHistoryTrimsWholeRevisions(t *testing.T) {
@@ -60,14 +62,14 @@ func TestHistorySharesMemory(t *testing.T) {
 	apply(t, s, put("a", "1"), put("a", "2"), put("a", "3"))
 	_, restored := restore(t, snapshot(t, nil, s))
 	for name, s := range map[string]*State{"grown": s, "restored": restored} {
-		var last record
+		var last record.Record
 		for _, e := range s.history.events {
-			if e.prev != "" && unsafe.SliceData(e.prev.bytes()) != unsafe.SliceData(last.bytes()) {
+			if e.prev != "" && unsafe.SliceData(e.prev.Bytes()) != unsafe.SliceData(last.Bytes()) {
 				t.Errorf("%s: the event of revision %d has a copy of the value", name, e.revision)
 			}
 			last = e.next
 		}
-		if r, _ := s.items.Get(pivot("a")); unsafe.SliceData(r.bytes()) != unsafe.SliceData(last.bytes()) {
+		if r, _ := s.items.Get(record.Pivot("a")); unsafe.SliceData(r.Bytes()) != unsafe.SliceData(last.Bytes()) {
 			t.Errorf("%s: the entry has a copy of the value", name)
 		}
 	}
@@ -210,7 +212,7 @@ func TestBeforeDropOfBlock(t *testing.T) {
 func TestChanges(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("a", "1"), put("b", "1"), put("c", "1"))
-	apply(t, s, then(opPut("b", "2"), opDel(SingleKey("a")), opPut("d", "2"), opDel(SingleKey("c"))))
+	apply(t, s, then(opPut("b", "2"), opDel(record.SingleKey("a")), opPut("d", "2"), opDel(record.SingleKey("c"))))
 	show := func(c Changes) (text string) {
 		for e := range c.Events() {
 			if text += e.Entry.Key; e.Deleted {
@@ -226,8 +228,9 @@ func TestChanges(t *testing.T) {
 			want string
 		}{
 			{c, "a-bc-d"}, {puts, "bd"}, {deletes, "a-c-"}, {c.Clone(), "a-bc-d"},
-			{c.In(Span{}), "a-bc-d"}, {c.In(Span{"b", "d"}), "bc-"}, {c.In(SingleKey("c")), "c-"}, {c.In(Span{"x", ""}), ""},
-			{c.In(Span{"c", "b"}), ""}, {c.In(Span{"", "a"}), ""},
+			{c.In(record.Span{}), "a-bc-d"}, {c.In(between("b", "d")), "bc-"},
+			{c.In(record.SingleKey("c")), "c-"}, {c.In(between("x", "")), ""},
+			{c.In(between("c", "b")), ""}, {c.In(between("", "a")), ""},
 		} {
 			if got := show(row.c); got != row.want {
 				t.Errorf("got %s, want %s", got, row.want)
@@ -257,7 +260,7 @@ func TestKeyEvents(t *testing.T) {
 
 func TestViewErrors(t *testing.T) {
 	s := NewState()
-	if v, err := s.View(0); err != nil || v.Revision() != 0 || v.Count(Span{}) != 0 {
+	if v, err := s.View(0); err != nil || v.Revision() != 0 || v.Count(record.Span{}) != 0 {
 		t.Errorf("empty: %v", err)
 	}
 	apply(t, s, limitHistory(0, 150)) // two events
@@ -313,17 +316,17 @@ func TestListPages(t *testing.T) {
 		{"groups, backwards", Query{Limit: 3, Delimiter: "/", Reverse: true}, []string{
 			"\xff\xff d [\xff/] ", "b0 [c/ b/] ", "a .",
 		}},
-		{"a group is the last", Query{Limit: 9, Delimiter: "/", Span: Prefix("\xff/")}, []string{"[\xff/] ."}},
-		{"inside a group", Query{Limit: 9, Delimiter: "/", Span: Prefix("b/"), Prefix: "b/"}, []string{"b/ b/1 b/2 ."}},
-		{"by bytes", Query{Limit: 9, MaxBytes: 13, Span: Prefix("b")}, []string{"b/ ", "b/1 ", "b/2 ", "b0 ."}},
-		{"by bytes, just", Query{Limit: 9, MaxBytes: 15, Span: Prefix("b")}, []string{"b/ b/1 ", "b/2 b0 ."}},
-		{"by bytes of keys", Query{Limit: 9, MaxBytes: 5, Span: Prefix("b"), KeysOnly: true}, []string{
+		{"a group is the last", Query{Limit: 9, Delimiter: "/", Span: record.Prefix("\xff/")}, []string{"[\xff/] ."}},
+		{"inside a group", Query{Limit: 9, Delimiter: "/", Span: record.Prefix("b/"), Prefix: "b/"}, []string{"b/ b/1 b/2 ."}},
+		{"by bytes", Query{Limit: 9, MaxBytes: 13, Span: record.Prefix("b")}, []string{"b/ ", "b/1 ", "b/2 ", "b0 ."}},
+		{"by bytes, just", Query{Limit: 9, MaxBytes: 15, Span: record.Prefix("b")}, []string{"b/ b/1 ", "b/2 b0 ."}},
+		{"by bytes of keys", Query{Limit: 9, MaxBytes: 5, Span: record.Prefix("b"), KeysOnly: true}, []string{
 			"b/ b/1 ", "b/2 b0 .",
 		}},
-		{"too large for a page", Query{Limit: 9, MaxBytes: 1, Span: SingleKey("a")}, []string{"a ."}},
-		{"exactly full", Query{Limit: 1, Span: SingleKey("a")}, []string{"a ."}},
-		{"nothing", Query{Limit: 1, Span: Span{"x", "y"}}, []string{"."}},
-		{"an empty span", Query{Limit: 1, Span: Span{"y", "x"}}, []string{"."}},
+		{"too large for a page", Query{Limit: 9, MaxBytes: 1, Span: record.SingleKey("a")}, []string{"a ."}},
+		{"exactly full", Query{Limit: 1, Span: record.SingleKey("a")}, []string{"a ."}},
+		{"nothing", Query{Limit: 1, Span: between("x", "y")}, []string{"."}},
+		{"an empty span", Query{Limit: 1, Span: between("y", "x")}, []string{"."}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			v, _ := s.View(0)
@@ -377,7 +380,7 @@ func TestViewPrepareStops(t *testing.T) {
 			t.Errorf("stop was called %d times and returned an error after %d: %v", asked, after, err)
 		}
 	}
-	if n := v.Count(Span{}); n != 1 {
+	if n := v.Count(record.Span{}); n != 1 {
 		t.Errorf("%d keys", n)
 	}
 }
@@ -394,7 +397,7 @@ func TestDropHistory(t *testing.T) {
 			t.Errorf("through %d: revision %d, compacted %d, %v", step.to, r.Revision, compacted, left)
 		}
 	}
-	if v, err := s.View(3); err != nil || v.Count(Span{}) != 3 {
+	if v, err := s.View(3); err != nil || v.Count(record.Span{}) != 3 {
 		t.Errorf("at the last dropped revision: %v", err)
 	}
 }

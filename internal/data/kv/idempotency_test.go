@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 func idempotent(id string, c Command) Command {
@@ -23,7 +25,7 @@ func TestIdempotencyReplays(t *testing.T) {
 		"revoke":     {Op: OpRevoke, Lease: 1},
 		"condition":  {Op: OpPut, Key: "a", If: Precondition{Kind: CheckAbsent}},
 		"no lease":   {Op: OpPut, Key: "a", Lease: 77},
-		"txn":        then(opPut("c", "7"), TxnOp{Op: OpPut, Key: "a", CreateOnly: true}, opGet(Span{}), opDel(Prefix("b"))),
+		"txn":        then(opPut("c", "7"), TxnOp{Op: OpPut, Key: "a", CreateOnly: true}, opGet(record.Span{}), opDel(record.Prefix("b"))),
 		"import":     txn(Txn{SeparateRevisions: true, CountsOnly: true, Then: []TxnOp{opPut("x", ""), opPut("x", "")}}),
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -17,10 +17,6 @@ const maxAdvanceKeys = 10_000
 // MinLeaseID is the lowest lease ID. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
 const MinLeaseID int64 = math.MinInt64
 
-// IsLeaseID reports whether a lease can have this ID. Zero means no lease. The ID -1 is reserved, because
-// appendDifference cannot encode it, and the lease clock uses it as a placeholder.
-func IsLeaseID(id int64) bool { return id != 0 && id != -1 }
-
 // lease is a lease in the state.
 type lease struct {
 	id  int64

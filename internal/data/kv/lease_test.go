@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 func putTTL(key string, ttl time.Duration, wall int64) Command {
@@ -300,7 +302,7 @@ func TestImplicitLease(t *testing.T) {
 		t.Error("a granted lease ended with its last key")
 	}
 	// Every way to delete the key must end its implicit lease.
-	apply(t, s, putTTL("d", time.Second, 0), Command{Op: OpDeleteRange, Span: Prefix("d")})
+	apply(t, s, putTTL("d", time.Second, 0), Command{Op: OpDeleteRange, Span: record.Prefix("d")})
 	apply(t, s, putTTL("e", time.Second, 0), Command{Op: OpRevoke, Lease: 5})
 	if s.Leases() != 1 || s.Len() != 1 {
 		t.Errorf("%d leases, %d keys", s.Leases(), s.Len())

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // Limits are the quota of a token. They restrict how much can be stored under the prefixes that the token may write,
@@ -79,9 +80,9 @@ func (s *State) countUsage() {
 			}
 			u, counted := s.usage.of[prefix]
 			if !counted {
-				s.items.walk(Prefix(prefix), false, func(r record) bool {
-					e := r.entry()
-					u = u.plus(Usage{e.size(), 1})
+				s.items.walk(record.Prefix(prefix), false, func(r record.Record) bool {
+					e := r.Entry()
+					u = u.plus(Usage{e.Size(), 1})
 					return true
 				})
 			}

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"pontoon/internal/data/record"
 )
 
 func limit(name string, l Limits) Command {
@@ -30,8 +32,8 @@ func (m *machine) quota(t *rapid.T) {
 	token, _ := s.Token("quota")
 	count := func(s *State) (data, leases Usage) {
 		for _, r := range s.items.Items() {
-			if e := r.entry(); strings.HasPrefix(e.Key, prefix) {
-				data = data.plus(Usage{e.size(), 1})
+			if e := r.Entry(); strings.HasPrefix(e.Key, prefix) {
+				data = data.plus(Usage{e.Size(), 1})
 			}
 		}
 		for _, l := range s.leases.byID.Values() {
@@ -71,7 +73,7 @@ func (m *machine) quota(t *rapid.T) {
 				l.Keys > 0 && to.Keys > max(from.Keys, l.Keys)
 		}
 		creates := slices.ContainsFunc(ops, func(o TxnOp) bool {
-			return o.Op == OpPut && before.items.count(SingleKey(o.Key)) == 0
+			return o.Op == OpPut && before.items.count(record.SingleKey(o.Key)) == 0
 		})
 		if over(data, newData, !creates) || over(leases, newLeases, false) {
 			want, free = before.refuse(RefusedQuota), before
@@ -98,7 +100,7 @@ func TestLimits(t *testing.T) {
 	apply(t, s, put("a/1", "12345"), put("b/1", strings.Repeat("x", 200)), create)
 	rest := strings.Repeat("x", leaseMemory-11) // the value that fills the quota in a second key
 	longest := rest + strings.Repeat("x", 8+4<<20)
-	remove, lease := TxnOp{Op: OpDeleteRange, Span: Prefix("a/")}, grant(time.Hour, 0)
+	remove, lease := TxnOp{Op: OpDeleteRange, Span: record.Prefix("a/")}, grant(time.Hour, 0)
 	restore := TxnOp{Op: OpPut, Key: "a/1", TTL: time.Hour, KeepLease: true}
 	skipped := TxnOp{Op: OpPut, Key: "a/1", CreateOnly: true}
 	const accepted, early, late = "accepted", "refused early", "refused late"

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // Loader creates a state from the leases and changes of another store.
@@ -64,8 +66,8 @@ func (l *Loader) Add(e *Event) error {
 	if err := errors.Join(checkPut(e.Entry.Key, 0, e.Entry.Lease), checkValue(e.Entry.Value)); err != nil {
 		return err
 	}
-	r := newRecord(&e.Entry)
-	if err := checkRecord(r.bytes()); err != nil {
+	r := record.New(&e.Entry)
+	if err := record.Check(r.Bytes()); err != nil {
 		return err
 	}
 	s.setRecord(r)

@@ -3,6 +3,8 @@ package kv
 import (
 	"math/rand/v2"
 	"testing"
+
+	"pontoon/internal/data/record"
 )
 
 // A loader keeps the latest changes for watches, but not all versions of a store that was never compacted.
@@ -13,7 +15,7 @@ func TestLoaderDropsOldVersions(t *testing.T) {
 	value := make([]byte, 1<<20)
 	for revision := int64(2); revision <= last; revision++ {
 		_, _ = random.Read(value) // it cannot fail
-		entry := Entry{Key: "a", Value: value, CreateRevision: 2, ModRevision: revision, Version: revision - 1}
+		entry := record.Entry{Key: "a", Value: value, CreateRevision: 2, ModRevision: revision, Version: revision - 1}
 		if err := l.Add(&Event{Revision: revision, Entry: entry}); err != nil {
 			t.Fatal(err)
 		}

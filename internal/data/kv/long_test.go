@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"pontoon/internal/data/record"
 )
 
 // The memory per entry with 12 bytes of key and 128 bytes of value must be limited, regardless of
@@ -123,46 +125,46 @@ func TestTxnTooLarge(t *testing.T) {
 		c       Command
 		refused bool
 	}{
-		{"a get without a limit returns the maximum", many, then(opGet(Span{})), false},
-		{"two gets, one entry too many", many, then(opGet(Span{}), opGet(Span{"k000000", "k000001"})), true},
-		{"two gets, the maximum", many, then(opGet(Span{"k000001", "k010000"}), opGet(Span{"k000000", "k000001"})), false},
-		{"a limit above the maximum", many, then(limit(MaxTxnItems+1, opGet(Span{}))), true},
-		{"a put adds an entry", many, then(opPut("x", ""), opGet(Span{"k000000", "k010000"}), opGet(Prefix("x"))), true},
-		{"a put outside of the span", many, then(opPut("x", ""), opGet(Span{"k000000", "k010000"})), false},
-		{"a put after the get", many, then(opGet(Span{"k000000", "k010000"}), opPut("k", "")), false},
+		{"a get without a limit returns the maximum", many, then(opGet(record.Span{})), false},
+		{"two gets, one entry too many", many, then(opGet(record.Span{}), opGet(between("k000000", "k000001"))), true},
+		{"two gets, the maximum", many, then(opGet(between("k000001", "k010000")), opGet(between("k000000", "k000001"))), false},
+		{"a limit above the maximum", many, then(limit(MaxTxnItems+1, opGet(record.Span{}))), true},
+		{"a put adds an entry", many, then(opPut("x", ""), opGet(between("k000000", "k010000")), opGet(record.Prefix("x"))), true},
+		{"a put outside of the span", many, then(opPut("x", ""), opGet(between("k000000", "k010000"))), false},
+		{"a put after the get", many, then(opGet(between("k000000", "k010000")), opPut("k", "")), false},
 		{"a put outside of two spans", many, then(
-			opPut("x", ""), opGet(Span{"k000001", "k010000"}), opGet(Span{"k000000", "k000001"}),
+			opPut("x", ""), opGet(between("k000001", "k010000")), opGet(between("k000000", "k000001")),
 		), false},
 		{"a put after two gets", many, then(
-			opGet(Span{"k000001", "k010000"}), opGet(Span{"k000000", "k000001"}), opPut("k000000", ""),
+			opGet(between("k000001", "k010000")), opGet(between("k000000", "k000001")), opPut("k000000", ""),
 		), false},
 		{"a delete adds nothing", many, then(
-			opDel(SingleKey("x")), opGet(Span{"k000001", "k010000"}), opGet(Span{"", "k000001"}),
+			opDel(record.SingleKey("x")), opGet(between("k000001", "k010000")), opGet(between("", "k000001")),
 		), false},
-		{"a new key counts once", many, then(opPut("x", ""), opGet(Span{"k000001", "k010000"}), opGet(Prefix("x"))), false},
-		{"a put replaces an entry", many, then(opPut("k000000", ""), opGet(Span{})), false},
-		{"bytes", large, then(opGet(Span{})), true},
-		{"bytes, the maximum", large, then(limit(4096, opGet(Span{}))), false},
-		{"bytes of keys", large, then(keys(opGet(Span{}))), false},
-		{"deleted entries do not count", large, then(opDel(Span{"", "k000001"}), opGet(Span{})), false},
+		{"a new key counts once", many, then(opPut("x", ""), opGet(between("k000001", "k010000")), opGet(record.Prefix("x"))), false},
+		{"a put replaces an entry", many, then(opPut("k000000", ""), opGet(record.Span{})), false},
+		{"bytes", large, then(opGet(record.Span{})), true},
+		{"bytes, the maximum", large, then(limit(4096, opGet(record.Span{}))), false},
+		{"bytes of keys", large, then(keys(opGet(record.Span{}))), false},
+		{"deleted entries do not count", large, then(opDel(between("", "k000001")), opGet(record.Span{})), false},
 		{"entries after the deleted ones count", large, then(
-			opDel(Prefix("k00000")), limit(4096, opGet(Span{})), opGet(Prefix("k0")),
+			opDel(record.Prefix("k00000")), limit(4096, opGet(record.Span{})), opGet(record.Prefix("k0")),
 		), true},
 		{"the entry after the deleted one counts", large, then(
-			opDel(Span{"", "k000001"}), opGet(Span{}), opGet(SingleKey("k000001")),
+			opDel(between("", "k000001")), opGet(record.Span{}), opGet(record.SingleKey("k000001")),
 		), true},
-		{"a put adds bytes", large, then(opPut("a", strings.Repeat("v", 1024)), limit(4096, opGet(Span{}))), true},
+		{"a put adds bytes", large, then(opPut("a", strings.Repeat("v", 1024)), limit(4096, opGet(record.Span{}))), true},
 		{"the bytes of a new value count", large, then(
-			opPut("x", strings.Repeat("v", 1024)), limit(4096, opGet(Span{"", "l"})), opGet(SingleKey("x")),
+			opPut("x", strings.Repeat("v", 1024)), limit(4096, opGet(between("", "l"))), opGet(record.SingleKey("x")),
 		), true},
 		{"the bytes of a new key count", large, then(
-			opPut("x", ""), limit(4096, opGet(Span{"", "l"})), opGet(SingleKey("x")),
+			opPut("x", ""), limit(4096, opGet(between("", "l"))), opGet(record.SingleKey("x")),
 		), true},
 		{"a new value, the maximum", large, then(
-			opPut("x", strings.Repeat("v", 1023)), limit(4095, opGet(Span{"", "l"})), opGet(SingleKey("x")),
+			opPut("x", strings.Repeat("v", 1023)), limit(4095, opGet(between("", "l"))), opGet(record.SingleKey("x")),
 		), false},
-		{"a stored result has a lower limit", large, once(then(limit(257, opGet(Span{})))), true},
-		{"a stored result, the maximum", large, once(then(limit(256, opGet(Span{})))), false},
+		{"a stored result has a lower limit", large, once(then(limit(257, opGet(record.Span{})))), true},
+		{"a stored result, the maximum", large, once(then(limit(256, opGet(record.Span{})))), false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := tt.s.Clone()

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
 	"pgregory.net/rapid"
@@ -73,16 +74,16 @@ func drawKey(t *rapid.T) string {
 	return fmt.Sprintf("k%03d", rapid.IntRange(0, 199).Draw(t, "key"))
 }
 
-func pickSpan(t *rapid.T) Span {
+func pickSpan(t *rapid.T) record.Span {
 	switch rapid.IntRange(0, 4).Draw(t, "span") {
 	case 0:
-		return Span{}
+		return record.Span{}
 	case 1, 2:
-		return Prefix(rapid.SampledFrom([]string{"", "a", "a/", "b/", "b/1/", "k", "k1", "k19", "\xff"}).Draw(t, "prefix"))
+		return record.Prefix(rapid.SampledFrom([]string{"", "a", "a/", "b/", "b/1/", "k", "k1", "k19", "\xff"}).Draw(t, "prefix"))
 	case 3:
-		return SingleKey(drawKey(t))
+		return record.SingleKey(drawKey(t))
 	}
-	return Span{drawKey(t), drawKey(t)}
+	return between(drawKey(t), drawKey(t))
 }
 
 func pickTTL(t *rapid.T) time.Duration {
@@ -381,11 +382,11 @@ func (m *machine) view(t *rapid.T) {
 		return v
 	}
 	span := pickSpan(t)
-	inSpan := slices.DeleteFunc(slices.Clone(want), func(e Entry) bool { return !span.Contains(e.Key) })
+	inSpan := slices.DeleteFunc(slices.Clone(want), func(e record.Entry) bool { return !span.Contains(e.Key) })
 	v := fresh()
 	for range 3 { // the first read prepares the view
 		key := drawKey(t)
-		i := slices.IndexFunc(want, func(e Entry) bool { return e.Key == key })
+		i := slices.IndexFunc(want, func(e record.Entry) bool { return e.Key == key })
 		got, ok := v.Get(key)
 		if ok != (i >= 0) || ok && fmt.Sprint(got) != fmt.Sprint(want[i]) {
 			t.Fatalf("revision %d: %q is %v, %v", revision, key, got, ok)
@@ -394,8 +395,8 @@ func (m *machine) view(t *rapid.T) {
 			t.Fatalf("revision %d: %+v has %d keys, want %d", revision, span, n, len(inSpan))
 		}
 	}
-	var got []Entry
-	fresh().Ascend(span, func(e Entry) bool {
+	var got []record.Entry
+	fresh().Ascend(span, func(e record.Entry) bool {
 		got = append(got, e)
 		return true
 	})
@@ -415,7 +416,7 @@ func (m *machine) list(t *rapid.T) {
 	revision := m.drawRevision(t)
 	prefix := rapid.SampledFrom([]string{"", "a", "a/", "b/", "k", "k1", "\xff"}).Draw(t, "prefix")
 	q := Query{
-		Span: Prefix(prefix), Prefix: prefix,
+		Span: record.Prefix(prefix), Prefix: prefix,
 		Reverse:   rapid.Bool().Draw(t, "reverse"),
 		Delimiter: rapid.SampledFrom([]string{"", "/", "/", "0", "1", "//", "\xff"}).Draw(t, "delimiter"),
 		Limit:     rapid.SampledFrom([]int{1, 2, 3, 7, 50, 1000}).Draw(t, "limit"),

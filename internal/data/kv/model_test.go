@@ -8,12 +8,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // model is a simple reference implementation of State. It has plain maps and slices, keeps all
 // events, and follows the rules literally.
 type model struct {
-	entries  map[string]Entry // without Expires
+	entries  map[string]record.Entry // without Expires
 	revision int64
 	applied  uint64
 	members  map[uint64]modelMember
@@ -62,7 +64,7 @@ type modelResult struct {
 // newModel returns the model of an empty state, with the same limits.
 func newModel(s *State) *model {
 	return &model{
-		entries: map[string]Entry{}, members: map[uint64]modelMember{},
+		entries: map[string]record.Entry{}, members: map[uint64]modelMember{},
 		leases: map[int64]modelLease{}, kept: map[string]modelResult{},
 		limits: s.history.limits, maxAdvanceKeys: s.leases.maxAdvanceKeys,
 		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones,
@@ -171,7 +173,7 @@ func (m *model) run(c *Command) Result {
 		r := Result{Existed: existed}
 		if c.Op == OpDelete {
 			r.Entry = m.show(old)
-			r.Deleted = m.deleteSpan(SingleKey(c.Key))
+			r.Deleted = m.deleteSpan(record.SingleKey(c.Key))
 		} else {
 			if _, ok := m.leases[c.Lease]; c.Lease != 0 && !ok {
 				return Result{Revision: m.revision, Refused: RefusedNoLease}
@@ -247,7 +249,7 @@ func (m *model) shorten(op Op, to int64) Result {
 	return r
 }
 
-func (m *model) meets(c *Command, e Entry, exists bool) bool {
+func (m *model) meets(c *Command, e record.Entry, exists bool) bool {
 	switch c.If.Kind {
 	case CheckExists:
 		return exists
@@ -263,12 +265,12 @@ func (m *model) meets(c *Command, e Entry, exists bool) bool {
 
 // put and deleteSpan change entries at the next revision, which commit creates if there is any
 // change.
-func (m *model) put(key string, value []byte, ttl time.Duration, lease, wall int64) Entry {
+func (m *model) put(key string, value []byte, ttl time.Duration, lease, wall int64) record.Entry {
 	if ttl != 0 {
 		lease = m.grant(ttl, wall, true)
 	}
 	next := m.revision + 1
-	e := Entry{
+	e := record.Entry{
 		Key: strings.Clone(key), Value: append([]byte{}, value...),
 		CreateRevision: next, ModRevision: next, Version: 1, Lease: lease,
 	}
@@ -279,7 +281,7 @@ func (m *model) put(key string, value []byte, ttl time.Duration, lease, wall int
 	return m.show(e)
 }
 
-func (m *model) deleteSpan(span Span) (n int64) {
+func (m *model) deleteSpan(span record.Span) (n int64) {
 	for _, key := range m.keys(span) {
 		delete(m.entries, key)
 		n++
@@ -287,7 +289,7 @@ func (m *model) deleteSpan(span Span) (n int64) {
 	return n
 }
 
-func (m *model) keys(span Span) (keys []string) {
+func (m *model) keys(span record.Span) (keys []string) {
 	for _, key := range slices.Sorted(maps.Keys(m.entries)) {
 		if key >= span.Start && (span.End == "" || key < span.End) {
 			keys = append(keys, key)
@@ -297,7 +299,7 @@ func (m *model) keys(span Span) (keys []string) {
 }
 
 // finishRevision compares the entries with those before, and creates the events of one revision.
-func (m *model) commit(before map[string]Entry) {
+func (m *model) commit(before map[string]record.Entry) {
 	all := maps.Clone(before)
 	maps.Copy(all, m.entries)
 	next := m.revision + 1
@@ -305,7 +307,7 @@ func (m *model) commit(before map[string]Entry) {
 		old := before[key]
 		now, exists := m.entries[key]
 		if !exists {
-			deleted := Entry{Key: key, ModRevision: next}
+			deleted := record.Entry{Key: key, ModRevision: next}
 			m.events = append(m.events, Event{Revision: next, Deleted: true, Entry: deleted, Prev: old})
 		} else if now.ModRevision == next {
 			m.events = append(m.events, Event{Revision: next, Entry: now, Prev: old})
@@ -365,7 +367,7 @@ func (m *model) endLease(id int64) int64 {
 }
 
 // show sets Expires from the lease of the entry.
-func (m *model) show(e Entry) Entry {
+func (m *model) show(e record.Entry) record.Entry {
 	e.Expires = m.leases[e.Lease].extended().expires
 	return e
 }
@@ -402,7 +404,7 @@ func (m *model) trim() {
 			oldest = cmp.Or(oldest, e.Revision)
 			size += 64
 			if p := e.Prev; p.ModRevision != 0 {
-				size += len(newRecord(&p))
+				size += len(record.New(&p))
 			}
 		}
 		if int64(size) <= m.limits.Recent {
@@ -432,7 +434,7 @@ func (m *model) txn(c *Command) Result {
 			return Result{Revision: m.revision, Refused: RefusedCondition}
 		}
 		if o.Op == OpDeleteRange {
-			maps.DeleteFunc(remaining, func(key string, _ Entry) bool { return o.Span.Contains(key) })
+			maps.DeleteFunc(remaining, func(key string, _ record.Entry) bool { return o.Span.Contains(key) })
 		}
 	}
 	before := maps.Clone(m.entries)
@@ -563,8 +565,8 @@ func (m *model) txnOp(o *TxnOp, wall int64, out *TxnResult) OpResult {
 }
 
 // at returns the sorted entries at a revision, computed from all events up to it.
-func (m *model) at(revision int64) []Entry {
-	entries := map[string]Entry{}
+func (m *model) at(revision int64) []record.Entry {
+	entries := map[string]record.Entry{}
 	for _, e := range m.events {
 		if e.Revision > revision {
 			break
@@ -574,7 +576,7 @@ func (m *model) at(revision int64) []Entry {
 			delete(entries, e.Entry.Key)
 		}
 	}
-	sorted := make([]Entry, 0, len(entries))
+	sorted := make([]record.Entry, 0, len(entries))
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
 		sorted = append(sorted, entries[key])
 	}
@@ -582,11 +584,11 @@ func (m *model) at(revision int64) []Entry {
 }
 
 // listEntries executes a query on the entries of its revision.
-func listEntries(revision int64, entries []Entry, q Query) Page {
+func listEntries(revision int64, entries []record.Entry, q Query) Page {
 	p := Page{Revision: revision}
-	entries = slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool { return !q.Span.Contains(e.Key) })
+	entries = slices.DeleteFunc(slices.Clone(entries), func(e record.Entry) bool { return !q.Span.Contains(e.Key) })
 	p.Count = len(entries)
-	entries = slices.DeleteFunc(entries, func(e Entry) bool {
+	entries = slices.DeleteFunc(entries, func(e record.Entry) bool {
 		switch {
 		case q.After == "":
 			return false
@@ -635,7 +637,7 @@ func listEntries(revision int64, entries []Entry, q Query) Page {
 
 // entryText formats an entry like %+v, but ten times as fast, because it does not print each byte
 // of a value as a number. It does not compile if a field is missing.
-func entryText(e Entry) string {
+func entryText(e record.Entry) string {
 	all := struct {
 		Key                                                  string
 		Value                                                []byte
@@ -649,7 +651,7 @@ func eventText(e Event) string {
 	all := struct {
 		Revision    int64
 		Deleted     bool
-		Entry, Prev Entry
+		Entry, Prev record.Entry
 	}(e)
 	return fmt.Sprintf("%d deleted %t %s before %s\n",
 		all.Revision, all.Deleted, entryText(all.Entry), entryText(all.Prev))
@@ -694,7 +696,7 @@ func (m *model) text() string {
 
 func stateText(s *State) string {
 	var b bytes.Buffer
-	s.Ascend("", func(e Entry) bool {
+	s.Ascend("", func(e record.Entry) bool {
 		b.WriteString(entryText(e))
 		return true
 	})

@@ -197,7 +197,7 @@ func (h *History) periods() iter.Seq[period] {
 		data := h.data
 		bytes := int64(0) // of the events of one revision
 		for i, e := range slices.Backward(h.events) {
-			data += e.prev.memory() - e.next.memory()
+			data += e.prev.Memory() - e.next.Memory()
 			bytes += e.size()
 			if i > 0 && h.events[i-1].revision == e.revision {
 				continue

@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // applyUnchecked is apply for large states, which take too long to check after each command.
@@ -30,8 +32,8 @@ func largeDeletes(n int) map[string][]Command {
 		keyByKey = append(keyByKey, del(appKey(i)))
 	}
 	return map[string][]Command{
-		"prefix":      {{Op: OpDeleteRange, Span: Prefix("app/")}},
-		"transaction": {then(opPut("other", ""), opDel(Prefix("app/")))},
+		"prefix":      {{Op: OpDeleteRange, Span: record.Prefix("app/")}},
+		"transaction": {then(opPut("other", ""), opDel(record.Prefix("app/")))},
 		"lease":       {{Op: OpRevoke, Lease: 1}},
 		"key by key":  keyByKey,
 	}
@@ -58,8 +60,8 @@ func valuesAt(t *testing.T, s *State, revision int64) (sum uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.Ascend(Span{}, func(e Entry) bool {
-		sum += newRecord(&e).hash()
+	v.Ascend(record.Span{}, func(e record.Entry) bool {
+		sum += record.New(&e).Hash()
 		return true
 	})
 	return sum
@@ -104,7 +106,7 @@ func TestArchiveSharesValues(t *testing.T) {
 	const keys, values = 2000, 2000 * 1000
 	empty := heapInUse()
 	s := filledState(limitHistory(unlimited, 20_000), keys, 0)
-	for _, c := range []Command{put("other", ""), {Op: OpDeleteRange, Span: Prefix("app/")}} {
+	for _, c := range []Command{put("other", ""), {Op: OpDeleteRange, Span: record.Prefix("app/")}} {
 		applyUnchecked(s, c)
 		file := snapshot(t, nil, s)
 		size := len(file)

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"pontoon/internal/data/record"
 )
 
 // Rights are what a client may do. The zero Rights permit nothing.
@@ -27,14 +29,14 @@ type Grant struct {
 const NoEnd = "\x00"
 
 // Span returns the keys of the grant.
-func (g *Grant) Span() Span {
+func (g *Grant) Span() record.Span {
 	switch g.End {
 	case "":
-		return Prefix(g.Prefix)
+		return record.Prefix(g.Prefix)
 	case NoEnd:
-		return Span{Start: g.Prefix}
+		return record.Span{Start: g.Prefix}
 	}
-	return Span{g.Prefix, g.End}
+	return record.Span{Start: g.Prefix, End: g.End}
 }
 
 // permits reports whether the grant permits reading, or writing, its keys.
@@ -49,7 +51,7 @@ func (g *Grant) permits(write bool) bool {
 var AllRights = Rights{Grants: []Grant{{Write: true}}, Cluster: true, Tokens: true}
 
 // Allows reports whether the grants together permit reading, or writing, all keys in the span.
-func (r *Rights) Allows(span Span, write bool) bool {
+func (r *Rights) Allows(span record.Span, write bool) bool {
 	for from := span.Start; ; {
 		end, ok := r.grantEnd(from, write)
 		if !ok {
@@ -69,13 +71,13 @@ func (r *Rights) CanWrite() bool {
 }
 
 // Readable returns the keys that the grants permit reading, as ascending and disjoint spans.
-func (r *Rights) Readable() (spans []Span) {
+func (r *Rights) Readable() (spans []record.Span) {
 	for i := range r.Grants {
 		if g := &r.Grants[i]; g.permits(false) {
 			spans = append(spans, g.Span())
 		}
 	}
-	return MergeSpans(spans)
+	return record.MergeSpans(spans)
 }
 
 // grantEnd returns the Span.End of a grant that permits reading, or writing, the key, and whether there is one.
@@ -140,7 +142,7 @@ func (s *State) MayPropose(c *Command) bool {
 }
 
 func (s *State) mayWriteKey(sender Token, c *Command) bool {
-	key := SingleKey(c.Key)
+	key := record.SingleKey(c.Key)
 	if !sender.Rights.Allows(key, true) {
 		return false
 	}
@@ -156,7 +158,7 @@ func (s *State) mayWriteSpan(sender Token, c *Command) bool {
 }
 
 func (s *State) mayWriteAllKeys(sender Token, _ *Command) bool {
-	return sender.Rights.Allows(Span{}, true)
+	return sender.Rights.Allows(record.Span{}, true)
 }
 
 func (s *State) mayRunTxn(sender Token, c *Command) bool {
@@ -286,7 +288,7 @@ func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
 func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
 	switch o.Op {
 	case OpPut:
-		return r.Allows(SingleKey(o.Key), true) && s.mayUseLease(r, by, o.Lease)
+		return r.Allows(record.SingleKey(o.Key), true) && s.mayUseLease(r, by, o.Lease)
 	case OpDeleteRange:
 		return r.Allows(o.Span, true)
 	case OpTxn:
@@ -302,7 +304,7 @@ func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
 // available to any client that may write its keys. Zero means no lease.
 func (s *State) mayUseLease(r *Rights, by string, lease int64) bool {
 	l, ok := s.leases.byID.Get(lease)
-	if !ok || l.by == by || r.Allows(Span{}, true) {
+	if !ok || l.by == by || r.Allows(record.Span{}, true) {
 		return true
 	}
 	return l.by == Anonymous && s.mayEndLease(r, lease)

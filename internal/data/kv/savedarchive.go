@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // This file writes and reads the parts of a snapshot that contain the archive: a description of each block, then the
@@ -80,12 +81,12 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 func (w *snapshotWriter) writeBases(b *block) (sum uint64) {
 	outlives := b.outlivingBases()
 	for i, r := range b.bases {
-		base := savedBase{shared: outlives[i], bytes: r.bytes()}
+		base := savedBase{shared: outlives[i], bytes: r.Bytes()}
 		if base.shared {
-			base.bytes = base.bytes[:len(r)-len(r.entry().Value)]
+			base.bytes = base.bytes[:len(r)-len(r.Entry().Value)]
 		}
 		w.encode(partBase, base.code)
-		sum += r.hash()
+		sum += r.Hash()
 	}
 	return sum
 }
@@ -99,7 +100,7 @@ func (b *block) outlivingBases() []bool {
 	}
 	for e := range b.from(0) {
 		writesBase := !e.deleted && len(e.difference) == 0
-		outlives[e.key] = writesBase && b.bases[e.key].entry().ModRevision == e.revision
+		outlives[e.key] = writesBase && b.bases[e.key].Entry().ModRevision == e.revision
 	}
 	return outlives
 }
@@ -113,7 +114,7 @@ func (b *block) isIntact() bool {
 // archiveParts collects the parts of the archive while a snapshot is read.
 type archiveParts struct {
 	blocks  []savedBlock
-	bases   []record
+	bases   []record.Record
 	pages   []page
 	shared  []sharedBase // ascending by revision and key
 	missing int          // the number of shared records that have not been found yet
@@ -127,12 +128,12 @@ type sharedBase struct {
 
 // addBase adds the next base record.
 func (p *archiveParts) addBase(saved savedBase) error {
-	r, err := readRecord(saved.bytes)
+	r, err := record.Read(saved.bytes)
 	if err != nil {
 		return err
 	}
 	if saved.shared {
-		p.shared = append(p.shared, sharedBase{revision: r.entry().ModRevision, index: len(p.bases)})
+		p.shared = append(p.shared, sharedBase{revision: r.Entry().ModRevision, index: len(p.bases)})
 		p.missing++
 	} else {
 		p.found(r)
@@ -142,15 +143,15 @@ func (p *archiveParts) addBase(saved savedBase) error {
 }
 
 // found must be called with each complete record in the snapshot. If r is a shared base record, r replaces the stub.
-func (p *archiveParts) found(r record) {
-	if p.missing == 0 || r == noRecord {
+func (p *archiveParts) found(r record.Record) {
+	if p.missing == 0 || r == record.None {
 		return
 	}
-	i, ok := slices.BinarySearchFunc(p.shared, r.entry().ModRevision, func(b sharedBase, revision int64) int {
+	i, ok := slices.BinarySearchFunc(p.shared, r.Entry().ModRevision, func(b sharedBase, revision int64) int {
 		if b.revision != revision {
 			return cmp.Compare(b.revision, revision)
 		}
-		return strings.Compare(p.bases[b.index].key(), r.key())
+		return strings.Compare(p.bases[b.index].Key(), r.Key())
 	})
 	if ok {
 		p.bases[p.shared[i].index] = r

@@ -14,6 +14,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // Format of a snapshot file. Numbers of fixed size are little-endian.
@@ -83,18 +84,18 @@ type savedEvent struct {
 	revision int64
 	key      string
 	author   string
-	prev     record // before the change
+	prev     record.Record // before the change
 }
 
 func (e *savedEvent) code(c *codec.Coder) {
 	codec.Number(c, &e.revision)
 	c.String(&e.key)
 	c.String(&e.author)
-	prev := e.prev.bytes()
+	prev := e.prev.Bytes()
 	c.Bytes(&prev)
 	if c.Decoding() && len(prev) > 0 {
 		var err error
-		e.prev, err = readRecord(prev)
+		e.prev, err = record.Read(prev)
 		if err != nil {
 			c.Fail(err)
 		}
@@ -192,9 +193,9 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	// Writing the entries takes most of the time. Meanwhile, the store drops old blocks, and s must not keep them in
 	// memory.
 	s = &seen
-	s.items.Scan(func(r record) bool {
-		w.writePart(partEntry, r.bytes())
-		seen.sum += r.hash()
+	s.items.Scan(func(r record.Record) bool {
+		w.writePart(partEntry, r.Bytes())
+		seen.sum += r.Hash()
 		return w.err == nil
 	})
 	for _, e := range s.history.events {
@@ -260,12 +261,12 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 	case partLease:
 		s.leases.set(codec.Decode(in, (*lease).code))
 	case partEntry:
-		r, err := readRecord(content)
+		r, err := record.Read(content)
 		if err != nil {
 			return err
 		}
 		s.items.Load(r)
-		s.updateSums(noRecord, r)
+		s.updateSums(record.None, r)
 		b.archive.found(r)
 		return nil
 	case partEvent:
@@ -319,13 +320,13 @@ func (b *stateBuilder) finish() error {
 // linkHistory creates the history from its saved events. All entries must have been read before.
 func (s *State) linkHistory(saved []savedEvent) error {
 	events := make([]event, len(saved))
-	after := map[string]record{} // by key: the record after the event, if the key has a later one
+	after := map[string]record.Record{} // by key: the record after the event, if the key has a later one
 	for i, e := range slices.Backward(saved) {
 		next, ok := after[e.key]
 		if !ok {
-			next, _ = s.items.Get(pivot(e.key))
+			next, _ = s.items.Get(record.Pivot(e.key))
 		}
-		if e.prev == noRecord && next == noRecord {
+		if e.prev == record.None && next == record.None {
 			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, codec.ErrCorrupt)
 		}
 		events[i] = event{revision: e.revision, prev: e.prev, next: next, author: intern(e.author)}

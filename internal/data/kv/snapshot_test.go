@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
 	"pgregory.net/rapid"
@@ -125,15 +126,15 @@ func fullState(t testing.TB) *State {
 	refused.If = Precondition{Kind: CheckAbsent}
 	apply(t, s, once(put("c", "3"), "put"), once(del("c"), "delete"), refused, once(Command{Op: OpTxn, Txn: &Txn{
 		Then: []TxnOp{
-			{Op: OpGet, Span: Prefix("l/")},
-			{Op: OpDeleteRange, Span: SingleKey("e")},
+			{Op: OpGet, Span: record.Prefix("l/")},
+			{Op: OpDeleteRange, Span: record.SingleKey("e")},
 			{Op: OpPut, Key: "e", Value: []byte("replaced")},
 			{Op: OpPut, Key: "f", Value: []byte{}},
 			{Op: OpPut, Key: "empty", Value: []byte("full"), Lease: 2},
 			{Op: OpGet, KeysOnly: true, Limit: 2},
 		},
 	}}, "txn"))
-	apply(t, s, once(Command{Op: OpDeleteRange, Span: SingleKey("f")}, "range"),
+	apply(t, s, once(Command{Op: OpDeleteRange, Span: record.SingleKey("f")}, "range"),
 		once(Command{Op: OpTxn, Txn: &Txn{CountsOnly: true}}, "brief"))
 	apply(t, s, put("c", "after"))
 	return s
@@ -194,13 +195,14 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	many := NewState()
 	for i := range effort.Pick(1000, 5000) {
 		many.Apply(uint64(i+1), &Batch{Member: uint64(i%5 + 1), Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{
-			put(fmt.Sprintf("%x", codec.Fold(uint64(i), 1)), strings.Repeat("v", i%300)), del(fmt.Sprintf("%x", codec.Fold(uint64(i/2), 1))),
+			put(fmt.Sprintf("%x", codec.Fold(uint64(i), 1)), strings.Repeat("v", i%300)),
+			del(fmt.Sprintf("%x", codec.Fold(uint64(i/2), 1))),
 		}}, nil)
 	}
 	large := NewState()
 	apply(t, large, put("\x00/\xff\xfe", "\x00/\xff\xfe"), put("large", strings.Repeat("\xff\x00", 1<<19)),
-		put("last", ""), put(strings.Repeat("k", MaxKeySize), ""),
-		put(strings.Repeat("l", MaxKeySize), strings.Repeat("v", 200_000)))
+		put("last", ""), put(strings.Repeat("k", record.MaxKeySize), ""),
+		put(strings.Repeat("l", record.MaxKeySize), strings.Repeat("v", 200_000)))
 	emptied := NewState()
 	apply(t, emptied, put("a", "1"), del("a"))
 
@@ -428,7 +430,7 @@ func TestReadSnapshotErrors(t *testing.T) {
 	newer = binary.LittleEndian.AppendUint32(newer, crc32.Checksum(newer, castagnoli))
 	invalidLimits := NewState()
 	invalidLimits.history.limits.Recent = MaxRecentBytes + 1
-	entry := func(e Entry) []byte { return part(partEntry, newRecord(&e).bytes()...) }
+	entry := func(e record.Entry) []byte { return part(partEntry, record.New(&e).Bytes()...) }
 	for _, tt := range []struct {
 		name string
 		file []byte
@@ -458,11 +460,11 @@ func TestReadSnapshotErrors(t *testing.T) {
 			head, append(part(partTotals), totals[5:]...), a, b, event1, event2, hash,
 		), codec.ErrCorrupt, false},
 		{"an entry without a key", forge(
-			head, totals, entry(Entry{ModRevision: 1, CreateRevision: 1, Version: 1}), hash,
+			head, totals, entry(record.Entry{ModRevision: 1, CreateRevision: 1, Version: 1}), hash,
 		), codec.ErrCorrupt, false},
-		{"an entry without a revision", forge(head, totals, entry(Entry{Key: "k", Version: 1}), hash), codec.ErrCorrupt, false},
+		{"an entry without a revision", forge(head, totals, entry(record.Entry{Key: "k", Version: 1}), hash), codec.ErrCorrupt, false},
 		{"an entry with version 0", forge(
-			head, totals, entry(Entry{Key: "k", ModRevision: 2, CreateRevision: 1}), hash,
+			head, totals, entry(record.Entry{Key: "k", ModRevision: 2, CreateRevision: 1}), hash,
 		), codec.ErrCorrupt, false},
 		{"a truncated entry", forge(head, totals, part(partEntry, 5, 'k'), hash), codec.ErrCorrupt, false},
 		{"an empty entry", forge(head, totals, part(partEntry), hash), codec.ErrCorrupt, false},
@@ -483,7 +485,7 @@ func TestSnapshotMemory(t *testing.T) {
 	for i := range effort.Pick(8, 16) {
 		apply(t, s, put(fmt.Sprintf("k%d", i), strings.Repeat("v", 1<<20)))
 	}
-	apply(t, s, put(strings.Repeat("k", MaxKeySize), strings.Repeat("v", 1<<20)))
+	apply(t, s, put(strings.Repeat("k", record.MaxKeySize), strings.Repeat("v", 1<<20)))
 	file := snapshot(t, nil, s)
 	most := uint64(3 << 20)
 	if effort.Race {

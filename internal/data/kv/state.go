@@ -8,6 +8,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // Batch is the content of one raft log entry: commands that are applied in order, and an identity
@@ -20,21 +21,6 @@ type Batch struct {
 	Commands []Command
 }
 
-// Entry is one key in the state. Do not modify Value: it is the state's own memory, which its
-// clones share.
-type Entry struct {
-	Key            string
-	Value          []byte
-	CreateRevision int64 // store revision that created the key, at least 1
-	ModRevision    int64 // store revision of the last put
-	Version        int64 // number of puts since the key was created, from 1
-	Lease          int64 // ID of its lease, or 0 if it has none
-	// Expires is the wall-clock time when the lease ends, in Unix milliseconds. It is only for
-	// display, and changes when the lease is renewed. It is 0 if the key has no lease, or if the entry is part
-	// of an Event.
-	Expires int64
-}
-
 // State is the replicated state at one position of the log. Create it with NewClusterState, NewState or
 // ReadSnapshot; the zero State is not usable. See docs/decisions/state.md for the rationale.
 type State struct {
@@ -42,7 +28,7 @@ type State struct {
 	revision int64   // store revision; 0 only in a state that was never used
 	applied  uint64  // raft index of the last applied entry
 	bytes    int64   // sum of len(key)+len(value)
-	sum      uint64  // sum of record.hash over items, modulo 2^64
+	sum      uint64  // sum of Record.Hash over items, modulo 2^64
 
 	// changes are the events of the next revision. finishRevision moves them to history.
 	changes  []event
@@ -233,12 +219,9 @@ func (s *State) bumpRevision(c *Command, _ uint64) Result {
 // refuse returns the result of a command that changes nothing.
 func (s *State) refuse(why Refusal) Result { return Result{Revision: s.revision, Refused: why} }
 
-// exists reports whether e is an entry, and not the zero Entry that stands for an absent key.
-func (e *Entry) exists() bool { return e.ModRevision != 0 }
-
 // holds reports whether e meets the precondition. e is the current entry, or zero if there is none.
-func (p *Precondition) holds(e *Entry) bool {
-	exists := e.exists()
+func (p *Precondition) holds(e *record.Entry) bool {
+	exists := e.Exists()
 	switch p.Kind {
 	case CheckExists:
 		return exists
@@ -254,8 +237,8 @@ func (p *Precondition) holds(e *Entry) bool {
 
 // store writes a key at the next revision and returns the new entry. old is the current entry, or
 // zero if there is none. lease must exist, or be 0 for none.
-func (s *State) store(old *Entry, key string, value []byte, lease int64) Entry {
-	e := Entry{
+func (s *State) store(old *record.Entry, key string, value []byte, lease int64) record.Entry {
+	e := record.Entry{
 		Key:            key,
 		Value:          value,
 		ModRevision:    s.revision + 1,
@@ -263,21 +246,21 @@ func (s *State) store(old *Entry, key string, value []byte, lease int64) Entry {
 		Version:        1,
 		Lease:          lease,
 	}
-	if old.exists() {
+	if old.Exists() {
 		e.CreateRevision = old.CreateRevision
 		e.Version = old.Version + 1
 	}
 
-	r := newRecord(&e)
+	r := record.New(&e)
 	s.setRecord(r)
 	return s.entry(r)
 }
 
 // deleteSpan deletes the keys of the span at the next revision and returns their number.
-func (s *State) deleteSpan(span Span) int64 {
+func (s *State) deleteSpan(span record.Span) int64 {
 	var keys []string // collected first, because the tree must not change during a walk
-	s.items.walk(span, false, func(r record) bool {
-		keys = append(keys, r.key())
+	s.items.walk(span, false, func(r record.Record) bool {
+		keys = append(keys, r.Key())
 		return true
 	})
 	for _, key := range keys {
@@ -287,37 +270,37 @@ func (s *State) deleteSpan(span Span) int64 {
 }
 
 // setRecord inserts or replaces the record of a key at the next revision.
-func (s *State) setRecord(next record) {
+func (s *State) setRecord(next record.Record) {
 	prev, _ := s.items.SetHint(next, &s.lastPath)
 	s.noteChange(prev, next)
 }
 
 // deleteKey deletes a key at the next revision. The key must exist.
 func (s *State) deleteKey(key string) {
-	prev, _ := s.items.DeleteHint(pivot(key), &s.lastPath)
-	s.noteChange(prev, noRecord)
+	prev, _ := s.items.DeleteHint(record.Pivot(key), &s.lastPath)
+	s.noteChange(prev, record.None)
 }
 
 // noteChange updates the sums after next has replaced prev in items, and keeps the event for finishRevision.
-func (s *State) noteChange(prev, next record) {
+func (s *State) noteChange(prev, next record.Record) {
 	s.updateSums(prev, next)
 	s.changes = append(s.changes, event{revision: s.revision + 1, prev: prev, next: next})
 }
 
 // updateSums updates everything that is derived from the entries after next has replaced prev: the digest, the size,
-// the usage of quotas, and the keys of leases. Either record can be noRecord.
-func (s *State) updateSums(prev, next record) {
-	before := prev.entry()
-	after := next.entry()
+// the usage of quotas, and the keys of leases. Either record can be record.None.
+func (s *State) updateSums(prev, next record.Record) {
+	before := prev.Entry()
+	after := next.Entry()
 	key := cmp.Or(after.Key, before.Key)
 
-	growth := Usage{Bytes: after.size() - before.size()}
-	if prev != noRecord {
-		s.sum -= prev.hash()
+	growth := Usage{Bytes: after.Size() - before.Size()}
+	if prev != record.None {
+		s.sum -= prev.Hash()
 		growth.Keys--
 	}
-	if next != noRecord {
-		s.sum += next.hash()
+	if next != record.None {
+		s.sum += next.Hash()
 		growth.Keys++
 	}
 	s.bytes += growth.Bytes
@@ -327,9 +310,6 @@ func (s *State) updateSums(prev, next record) {
 		s.leases.move(key, before.Lease, after.Lease)
 	}
 }
-
-// size returns the number of bytes that the entry adds to State.Bytes.
-func (e *Entry) size() int64 { return int64(len(e.Key)) + int64(len(e.Value)) }
 
 // finishRevision creates a revision from changes, if there are any, with at most one event per key, in
 // ascending order of keys. If a transaction changes a key several times, only the net effect remains; see Txn.
@@ -347,7 +327,7 @@ func (s *State) finishRevision(author string) {
 		var e event
 		e, rest = mergeFirstKey(rest)
 		// Both records are absent if the key was created and deleted in one revision.
-		if e.prev != noRecord || e.next != noRecord {
+		if e.prev != record.None || e.next != record.None {
 			e.author = author
 			s.history.add(e)
 		}
@@ -385,21 +365,21 @@ func (s *State) Applied() uint64 { return s.applied }
 func (s *State) Revision() int64 { return s.revision }
 
 // Get returns the entry of the key, and whether it exists.
-func (s *State) Get(key string) (Entry, bool) {
-	r, ok := s.items.Get(pivot(key))
+func (s *State) Get(key string) (record.Entry, bool) {
+	r, ok := s.items.Get(record.Pivot(key))
 	return s.entry(r), ok
 }
 
 // getForUpdate is like Get, but remembers the key's path in the tree, so that setRecord and deleteKey need not search
 // for the key again. It counts as a write to s.
-func (s *State) getForUpdate(key string) (Entry, bool) {
-	r, ok := s.items.GetHint(pivot(key), &s.lastPath)
+func (s *State) getForUpdate(key string) (record.Entry, bool) {
+	r, ok := s.items.GetHint(record.Pivot(key), &s.lastPath)
 	return s.entry(r), ok
 }
 
 // entry converts a record to an Entry. Records do not contain Expires, so it comes from the lease.
-func (s *State) entry(r record) Entry {
-	e := r.entry()
+func (s *State) entry(r record.Record) record.Entry {
+	e := r.Entry()
 	if e.Lease != 0 {
 		l, _ := s.leases.byID.Get(e.Lease) // the lease may have ended, if the record is an old one
 		s.leases.epochs.extend(&l)
@@ -421,7 +401,7 @@ func (s *State) SnapshotBytes() int64 { return s.bytes + s.history.bytes() }
 // results stored for idempotency keys. Only commands can free this memory. The estimate is the same
 // on every replica, and after a restart. It excludes the history (see History.Bytes).
 func (s *State) Memory() int64 {
-	entries := s.bytes + s.bytes/32 + int64(s.Len())*entryMemory // the allocator rounds sizes up
+	entries := s.bytes + s.bytes/32 + int64(s.Len())*record.Overhead // the allocator rounds sizes up
 	leases := int64(s.leases.byID.Len()) * leaseMemory
 	attachedKeys := s.leases.bytes + int64(s.leases.keys.Len())*attachedMemory
 	results := s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory
@@ -429,19 +409,9 @@ func (s *State) Memory() int64 {
 	return entries + leases + attachedKeys + results + tombstones + s.tokens.bytes
 }
 
-// memory returns roughly how much a record adds to State.Memory as a current entry.
-func (r record) memory() int64 {
-	if r == noRecord {
-		return 0
-	}
-	e := r.entry()
-	return e.size() + entryMemory
-}
-
 // Memory overhead per item in bytes, in addition to the sizes that are counted: its share of the
 // tree nodes, which are two thirds full, and rounding by the allocator. Measured by TestMemory.
 const (
-	entryMemory     = 36
 	leaseMemory     = 170
 	attachedMemory  = 45
 	resultMemory    = 200
@@ -450,8 +420,8 @@ const (
 
 // Ascend calls f for each entry whose key is at least from, in ascending order, until f returns
 // false. The state must not change during the call.
-func (s *State) Ascend(from string, f func(Entry) bool) {
-	s.items.walk(Span{Start: from}, false, func(r record) bool { return f(s.entry(r)) })
+func (s *State) Ascend(from string, f func(record.Entry) bool) {
+	s.items.walk(record.Span{Start: from}, false, func(r record.Record) bool { return f(s.entry(r)) })
 }
 
 // Clone returns an independent copy of s in constant time. Both share memory until one of them is

@@ -10,11 +10,14 @@ import (
 	"testing"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 func put(key, value string) Command { return Command{Op: OpPut, Key: key, Value: []byte(value)} }
 
 func del(key string) Command { return Command{Op: OpDelete, Key: key} }
+
+func between(start, end string) record.Span { return record.Span{Start: start, End: end} }
 
 // unlimited is a HistoryLimits.Total that no test reaches.
 const unlimited = 1 << 40
@@ -45,7 +48,7 @@ func check(t testing.TB, s *State) {
 // dump formats a state as text: one line per entry, and the totals.
 func dump(s *State) string {
 	var b strings.Builder
-	s.Ascend("", func(e Entry) bool {
+	s.Ascend("", func(e record.Entry) bool {
 		fmt.Fprintf(&b, "%q=%q c%d m%d v%d l%d\n", e.Key, e.Value, e.CreateRevision, e.ModRevision, e.Version, e.Lease)
 		return true
 	})
@@ -55,20 +58,20 @@ func dump(s *State) string {
 }
 
 func TestApply(t *testing.T) {
-	entry := func(key, value string, create, mod, version int64) Entry {
-		return Entry{Key: key, Value: []byte(value), CreateRevision: create, ModRevision: mod, Version: version}
+	entry := func(key, value string, create, mod, version int64) record.Entry {
+		return record.Entry{Key: key, Value: []byte(value), CreateRevision: create, ModRevision: mod, Version: version}
 	}
 	tests := []struct {
 		name     string
 		commands []Command
 		want     []Result
-		left     []Entry
+		left     []record.Entry
 	}{
 		{"nothing", nil, nil, nil},
 		{
 			"create", []Command{put("a", "1")},
 			[]Result{{Revision: 1, Entry: entry("a", "1", 1, 1, 1)}},
-			[]Entry{entry("a", "1", 1, 1, 1)},
+			[]record.Entry{entry("a", "1", 1, 1, 1)},
 		},
 		{
 			"replace", []Command{put("a", "1"), put("b", "2"), put("a", "3")},
@@ -77,7 +80,7 @@ func TestApply(t *testing.T) {
 				{Revision: 2, Entry: entry("b", "2", 2, 2, 1)},
 				{Revision: 3, Entry: entry("a", "3", 1, 3, 2), Existed: true},
 			},
-			[]Entry{entry("a", "3", 1, 3, 2), entry("b", "2", 2, 2, 1)},
+			[]record.Entry{entry("a", "3", 1, 3, 2), entry("b", "2", 2, 2, 1)},
 		},
 		{
 			"putting the same value is a change", []Command{put("a", "1"), put("a", "1")},
@@ -85,7 +88,7 @@ func TestApply(t *testing.T) {
 				{Revision: 1, Entry: entry("a", "1", 1, 1, 1)},
 				{Revision: 2, Entry: entry("a", "1", 1, 2, 2), Existed: true},
 			},
-			[]Entry{entry("a", "1", 1, 2, 2)},
+			[]record.Entry{entry("a", "1", 1, 2, 2)},
 		},
 		{
 			"delete returns the entry", []Command{put("a", "1"), del("a")},
@@ -103,7 +106,7 @@ func TestApply(t *testing.T) {
 				{Revision: 1},
 				{Revision: 2, Entry: entry("c", "", 2, 2, 1)},
 			},
-			[]Entry{entry("a", "1", 1, 1, 1), entry("c", "", 2, 2, 1)},
+			[]record.Entry{entry("a", "1", 1, 1, 1), entry("c", "", 2, 2, 1)},
 		},
 		{
 			"a key that is created again starts over", []Command{put("a", "1"), put("a", "2"), del("a"), put("a", "3")},
@@ -113,7 +116,7 @@ func TestApply(t *testing.T) {
 				{Revision: 3, Entry: entry("a", "2", 1, 2, 2), Existed: true, Deleted: 1},
 				{Revision: 4, Entry: entry("a", "3", 4, 4, 1)},
 			},
-			[]Entry{entry("a", "3", 4, 4, 1)},
+			[]record.Entry{entry("a", "3", 4, 4, 1)},
 		},
 		{
 			"keys can have any bytes and are sorted by them",
@@ -124,7 +127,7 @@ func TestApply(t *testing.T) {
 				{Revision: 3, Entry: entry("\x00", "1", 3, 3, 1)},
 				{Revision: 4, Entry: entry("é", "3", 4, 4, 1)},
 			},
-			[]Entry{
+			[]record.Entry{
 				entry("\x00", "1", 3, 3, 1), entry("a/", "2", 2, 2, 1), entry("é", "3", 4, 4, 1), entry("\xff\xfe", "4", 1, 1, 1),
 			},
 		},
@@ -139,9 +142,9 @@ func TestApply(t *testing.T) {
 			if !reflect.DeepEqual(got, tt.want) {
 				t.Errorf("results\n got %+v\nwant %+v", got, tt.want)
 			}
-			var left []Entry
+			var left []record.Entry
 			var size int64
-			s.Ascend("", func(e Entry) bool {
+			s.Ascend("", func(e record.Entry) bool {
 				left = append(left, e)
 				size += int64(len(e.Key) + len(e.Value))
 				return true
@@ -157,7 +160,7 @@ func TestApply(t *testing.T) {
 					t.Errorf("Get(%q) = %+v, %v", want.Key, e, ok)
 				}
 			}
-			if e, ok := s.Get("absent"); ok || !reflect.DeepEqual(e, Entry{}) {
+			if e, ok := s.Get("absent"); ok || !reflect.DeepEqual(e, record.Entry{}) {
 				t.Errorf("Get of an absent key = %+v, %v", e, ok)
 			}
 		})
@@ -222,7 +225,7 @@ func TestAscend(t *testing.T) {
 	}
 	apply(t, s, puts...)
 	collect := func(from string, limit int) (keys []string) {
-		s.Ascend(from, func(e Entry) bool {
+		s.Ascend(from, func(e record.Entry) bool {
 			keys = append(keys, e.Key)
 			return len(keys) < limit
 		})

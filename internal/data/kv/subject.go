@@ -3,6 +3,8 @@ package kv
 import (
 	"strconv"
 	"strings"
+
+	"pontoon/internal/data/record"
 )
 
 // Subject is what a command acts on, for the audit log. It contains no values and no secrets.
@@ -15,7 +17,7 @@ type Subject struct {
 // KeyOrSpan is a single key or, if Key is empty, a range of keys.
 type KeyOrSpan struct {
 	Key  string
-	Span Span
+	Span record.Span
 }
 
 // Subject returns what the command acts on. result is zero if the command has failed, or its outcome is unknown.

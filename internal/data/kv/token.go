@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // Token limits. A single command restores all tokens, and that command must fit in MaxSavedTokenBytes.
@@ -377,7 +378,7 @@ func (s *State) NeedsToken() bool { return s.tokens.required }
 // IsPublic reports whether the token anonymous lets clients without credentials read all keys.
 func (s *State) IsPublic() bool {
 	anonymous, exists := s.Token(AnonymousName)
-	return exists && anonymous.Rights.Allows(Span{}, false)
+	return exists && anonymous.Rights.Allows(record.Span{}, false)
 }
 
 // Tokens returns all tokens, sorted by name.

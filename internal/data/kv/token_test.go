@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"pontoon/internal/data/record"
 )
 
 func createToken(name string, ttl time.Duration, r Rights) Command {
@@ -67,7 +69,7 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		put("a/1", ""), put("b/1", "secret"), grant(time.Hour, 0), putLease("b/2", 1))
 	apply(t, s, by(s, "app", grant(time.Hour, 0)), by(s, "app", grant(time.Hour, 0)),
 		putLease("a/2", 3), putLease("b/3", 3))
-	read := func(span Span) []TxnOp { return []TxnOp{{Op: OpGet, Span: span}} }
+	read := func(span record.Span) []TxnOp { return []TxnOp{{Op: OpGet, Span: span}} }
 	nested := func(ops []TxnOp) Command { return txn(Txn{Then: []TxnOp{{Op: OpTxn, Txn: &Txn{Else: ops}}}}) }
 	borrow := TxnOp{Op: OpPut, Key: "a/1", Lease: 1}
 	for _, c := range []struct {
@@ -82,22 +84,22 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"put with another client's lease", putLease("a/1", 1), false},
 		{"delete", del("a/1"), true},
 		{"delete outside of its prefixes", del("b/1"), false},
-		{"delete a range", Command{Op: OpDeleteRange, Span: Prefix("a/")}, true},
-		{"delete a range without an end", Command{Op: OpDeleteRange, Span: Span{Start: "a/"}}, false},
-		{"delete a range that is too large", Command{Op: OpDeleteRange, Span: Span{"a/", "a0\x00"}}, false},
-		{"read in a transaction", txn(Txn{Then: read(Prefix("c/"))}), true},
-		{"read outside of its prefixes", txn(Txn{Then: read(SingleKey("b/1"))}), false},
-		{"read everything", txn(Txn{Then: read(Span{})}), false},
-		{"read in the other branch", txn(Txn{Else: read(SingleKey("b/1"))}), false},
+		{"delete a range", Command{Op: OpDeleteRange, Span: record.Prefix("a/")}, true},
+		{"delete a range without an end", Command{Op: OpDeleteRange, Span: record.Span{Start: "a/"}}, false},
+		{"delete a range that is too large", Command{Op: OpDeleteRange, Span: between("a/", "a0\x00")}, false},
+		{"read in a transaction", txn(Txn{Then: read(record.Prefix("c/"))}), true},
+		{"read outside of its prefixes", txn(Txn{Then: read(record.SingleKey("b/1"))}), false},
+		{"read everything", txn(Txn{Then: read(record.Span{})}), false},
+		{"read in the other branch", txn(Txn{Else: read(record.SingleKey("b/1"))}), false},
 		{"compare", txn(Txn{If: []Compare{{Key: "b/1", Target: TargetExists, Op: Equal, Number: 1}}}), false},
-		{"compare a span", txn(Txn{If: []Compare{{Span: Prefix("b/"), Target: TargetVersion, Op: Equal}}}), false},
+		{"compare a span", txn(Txn{If: []Compare{{Span: record.Prefix("b/"), Target: TargetVersion, Op: Equal}}}), false},
 		{"compare everything", txn(Txn{If: []Compare{{Target: TargetVersion, Op: Equal}}}), false},
-		{"compare its own span", txn(Txn{If: []Compare{{Span: Prefix("a/"), Target: TargetVersion, Op: Equal}}}), true},
-		{"read in a nested transaction", nested(read(SingleKey("b/1"))), false},
-		{"read its own key in a nested transaction", nested(read(SingleKey("a/1"))), true},
+		{"compare its own span", txn(Txn{If: []Compare{{Span: record.Prefix("a/"), Target: TargetVersion, Op: Equal}}}), true},
+		{"read in a nested transaction", nested(read(record.SingleKey("b/1"))), false},
+		{"read its own key in a nested transaction", nested(read(record.SingleKey("a/1"))), true},
 		{"put in a transaction", txn(Txn{Then: []TxnOp{{Op: OpPut, Key: "b/1"}}}), false},
 		{"put with another client's lease in a transaction", then(borrow), false},
-		{"delete in a transaction", txn(Txn{Then: []TxnOp{{Op: OpDeleteRange, Span: Prefix("b/")}}}), false},
+		{"delete in a transaction", txn(Txn{Then: []TxnOp{{Op: OpDeleteRange, Span: record.Prefix("b/")}}}), false},
 		{"renew its own lease", Command{Op: OpKeepAlive, Lease: 2}, true},
 		{"renew another client's lease", Command{Op: OpKeepAlive, Lease: 1}, false},
 		{"revoke another client's lease", Command{Op: OpRevoke, Lease: 1}, false},

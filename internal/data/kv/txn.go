@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+
+	"pontoon/internal/data/record"
 )
 
 // txn executes a transaction: all operations of one branch, or none.
@@ -60,7 +62,7 @@ func (s *State) keepsMissingKey(ops []TxnOp) bool {
 			continue
 		}
 		deletesKey := func(o TxnOp) bool { return o.Op == OpDeleteRange && o.Span.Contains(put.Key) }
-		if s.items.count(SingleKey(put.Key)) == 0 || slices.ContainsFunc(ops[:i], deletesKey) {
+		if s.items.count(record.SingleKey(put.Key)) == 0 || slices.ContainsFunc(ops[:i], deletesKey) {
 			return true
 		}
 	}
@@ -125,11 +127,11 @@ func (s *State) holds(compares []Compare) bool {
 }
 
 // span returns the keys that the comparison reads.
-func (c *Compare) span() Span {
+func (c *Compare) span() record.Span {
 	if c.Key == "" {
 		return c.Span
 	}
-	return SingleKey(c.Key)
+	return record.SingleKey(c.Key)
 }
 
 func (s *State) comparisonHolds(c *Compare) bool {
@@ -140,21 +142,21 @@ func (s *State) comparisonHolds(c *Compare) bool {
 
 	empty := true
 	holds := true
-	s.items.walk(c.Span, false, func(r record) bool {
+	s.items.walk(c.Span, false, func(r record.Record) bool {
 		e := s.entry(r)
 		empty = false
 		holds = c.holds(&e)
 		return holds
 	})
 	if empty {
-		return c.holds(&Entry{})
+		return c.holds(&record.Entry{})
 	}
 	return holds
 }
 
 // holds evaluates the comparison for one entry, which is zero if the key does not exist.
-func (c *Compare) holds(e *Entry) bool {
-	exists := e.exists()
+func (c *Compare) holds(e *record.Entry) bool {
+	exists := e.Exists()
 	var order int
 	switch c.Target {
 	case TargetModRevision:
@@ -252,7 +254,7 @@ func (r *txnRun) leaseFor(o *TxnOp, current int64) int64 {
 func (r *txnRun) get(o *TxnOp) OpResult {
 	out := OpResult{Op: o.Op}
 	limit := cmp.Or(o.Limit, MaxTxnItems)
-	r.s.items.walk(o.Span, false, func(rec record) bool {
+	r.s.items.walk(o.Span, false, func(rec record.Record) bool {
 		if len(out.Items) == limit {
 			out.Count = r.s.items.count(o.Span)
 			return false
@@ -263,7 +265,7 @@ func (r *txnRun) get(o *TxnOp) OpResult {
 			e.Value = nil
 		}
 		r.items++
-		r.size += e.size()
+		r.size += e.Size()
 		out.Items = append(out.Items, e)
 		return !r.returnsTooMuch()
 	})

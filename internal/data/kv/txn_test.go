@@ -7,13 +7,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 func opPut(key, value string) TxnOp { return TxnOp{Op: OpPut, Key: key, Value: []byte(value)} }
 
-func opDel(span Span) TxnOp { return TxnOp{Op: OpDeleteRange, Span: span} }
+func opDel(span record.Span) TxnOp { return TxnOp{Op: OpDeleteRange, Span: span} }
 
-func opGet(span Span) TxnOp { return TxnOp{Op: OpGet, Span: span} }
+func opGet(span record.Span) TxnOp { return TxnOp{Op: OpGet, Span: span} }
 
 func then(ops ...TxnOp) Command { return Command{Op: OpTxn, Txn: &Txn{Then: ops}} }
 
@@ -51,26 +53,26 @@ func TestTxnRevisionsAndEvents(t *testing.T) {
 		command Command
 		want    []string
 	}{
-		{"one revision, ascending", then(opPut("z", "1"), opPut("a", "2"), opDel(SingleKey("b"))), []string{
+		{"one revision, ascending", then(opPut("z", "1"), opPut("a", "2"), opDel(record.SingleKey("b"))), []string{
 			"4 put a=2 v2 c1 was 1 of 1", "4 delete b was 2 of 2", "4 put z=1 v1 c4",
 		}},
-		{"delete and put is one event", then(opDel(Span{}), opPut("b", "9")), []string{
+		{"delete and put is one event", then(opDel(record.Span{}), opPut("b", "9")), []string{
 			"4 delete a was 1 of 1", "4 put b=9 v1 c4 was 2 of 2", "4 delete b/1 was 3 of 3",
 		}},
-		{"put and delete is one event", then(opPut("b", "9"), opDel(SingleKey("b"))), []string{"4 delete b was 2 of 2"}},
-		{"put and delete of a new key is no event", then(opPut("c", "9"), opDel(SingleKey("c"))), nil},
-		{"no effect, no revision", then(opDel(Prefix("x")), opGet(Span{})), nil},
+		{"put and delete is one event", then(opPut("b", "9"), opDel(record.SingleKey("b"))), []string{"4 delete b was 2 of 2"}},
+		{"put and delete of a new key is no event", then(opPut("c", "9"), opDel(record.SingleKey("c"))), nil},
+		{"no effect, no revision", then(opDel(record.Prefix("x")), opGet(record.Span{})), nil},
 		{"no operation", then(), nil},
-		{"a range", Command{Op: OpDeleteRange, Span: Prefix("b")}, []string{
+		{"a range", Command{Op: OpDeleteRange, Span: record.Prefix("b")}, []string{
 			"4 delete b was 2 of 2", "4 delete b/1 was 3 of 3",
 		}},
-		{"an empty range", Command{Op: OpDeleteRange, Span: Span{"c", "b"}}, nil},
+		{"an empty range", Command{Op: OpDeleteRange, Span: between("c", "b")}, nil},
 		{"everything", Command{Op: OpDeleteRange}, []string{
 			"4 delete a was 1 of 1", "4 delete b was 2 of 2", "4 delete b/1 was 3 of 3",
 		}},
 		{"separate revisions", txn(Txn{SeparateRevisions: true, Then: []TxnOp{
 			opPut("c", "1"), opPut("c", "2"), {Op: OpPut, Key: "a", CreateOnly: true},
-			opDel(Prefix("b")), opDel(Prefix("b")), opPut("b", "3"),
+			opDel(record.Prefix("b")), opDel(record.Prefix("b")), opPut("b", "3"),
 		}}), []string{
 			"4 put c=1 v1 c4", "5 put c=2 v2 c4 was 1 of 4",
 			"6 delete b was 2 of 2", "6 delete b/1 was 3 of 3", "7 put b=3 v1 c7",
@@ -78,7 +80,7 @@ func TestTxnRevisionsAndEvents(t *testing.T) {
 		{"create only", then(
 			TxnOp{Op: OpPut, Key: "a", CreateOnly: true}, TxnOp{Op: OpPut, Key: "c", CreateOnly: true},
 		), []string{"4 put c= v1 c4"}},
-		{"create only, after a delete", then(opDel(SingleKey("a")), TxnOp{Op: OpPut, Key: "a", CreateOnly: true}), []string{
+		{"create only, after a delete", then(opDel(record.SingleKey("a")), TxnOp{Op: OpPut, Key: "a", CreateOnly: true}), []string{
 			"4 put a= v1 c4 was 1 of 1",
 		}},
 	}
@@ -140,18 +142,18 @@ func TestTxnCompares(t *testing.T) {
 		{number("a", TargetLease, Equal, 0), true},
 		{Compare{Target: TargetVersion, Op: Greater}, true},
 		{Compare{Target: TargetVersion, Op: Equal, Number: 1}, false},
-		{Compare{Span: Span{"a", "b"}, Target: TargetVersion, Op: Equal, Number: 1}, true},
-		{Compare{Span: Prefix("x"), Target: TargetModRevision, Op: Equal}, true},
-		{Compare{Span: Prefix("x"), Target: TargetExists, Op: Equal, Number: 1}, false},
+		{Compare{Span: between("a", "b"), Target: TargetVersion, Op: Equal, Number: 1}, true},
+		{Compare{Span: record.Prefix("x"), Target: TargetModRevision, Op: Equal}, true},
+		{Compare{Span: record.Prefix("x"), Target: TargetExists, Op: Equal, Number: 1}, false},
 	} {
-		r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{If: []Compare{tt.c}, Then: []TxnOp{opGet(SingleKey("a"))}}})[0]
+		r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{If: []Compare{tt.c}, Then: []TxnOp{opGet(record.SingleKey("a"))}}})[0]
 		if r.Txn.Succeeded != tt.want || len(r.Txn.Ops) == 0 == tt.want {
 			t.Errorf("%+v: %+v", tt.c, r.Txn)
 		}
 	}
 	r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{
 		If:   []Compare{number("a", TargetExists, Equal, 1), number("none", TargetExists, Equal, 1)},
-		Then: []TxnOp{opDel(Span{})}, Else: []TxnOp{opPut("else", "")},
+		Then: []TxnOp{opDel(record.Span{})}, Else: []TxnOp{opPut("else", "")},
 	}})[0]
 	if r.Txn.Succeeded || r.Txn.Put != 1 || s.Len() != 4 {
 		t.Errorf("one of two comparisons holds: %+v, %d keys", r.Txn, s.Len())
@@ -163,21 +165,21 @@ func TestTxnResults(t *testing.T) {
 	apply(t, s, put("a", "1"), put("b", "2"), put("c", "3"))
 	r := apply(t, s, then(
 		opPut("d", "4"),
-		opDel(SingleKey("a")),
+		opDel(record.SingleKey("a")),
 		TxnOp{Op: OpGet, Limit: 2},
-		TxnOp{Op: OpGet, Span: Span{Start: "d"}, KeysOnly: true},
+		TxnOp{Op: OpGet, Span: record.Span{Start: "d"}, KeysOnly: true},
 		TxnOp{Op: OpPut, Key: "b", CreateOnly: true},
 	))[0].Txn
-	b := Entry{Key: "b", Value: []byte("2"), CreateRevision: 2, ModRevision: 2, Version: 1}
-	c := Entry{Key: "c", Value: []byte("3"), CreateRevision: 3, ModRevision: 3, Version: 1}
-	d := Entry{Key: "d", Value: []byte("4"), CreateRevision: 4, ModRevision: 4, Version: 1}
+	b := record.Entry{Key: "b", Value: []byte("2"), CreateRevision: 2, ModRevision: 2, Version: 1}
+	c := record.Entry{Key: "c", Value: []byte("3"), CreateRevision: 3, ModRevision: 3, Version: 1}
+	d := record.Entry{Key: "d", Value: []byte("4"), CreateRevision: 4, ModRevision: 4, Version: 1}
 	bare := d
 	bare.Value = nil
 	want := &TxnResult{Succeeded: true, Put: 1, Deleted: 1, Skipped: 1, Ops: []OpResult{
 		{Op: OpPut, Entry: d},
 		{Op: OpDeleteRange, Deleted: 1},
-		{Op: OpGet, Items: []Entry{b, c}, Count: 3},
-		{Op: OpGet, Items: []Entry{bare}, Count: 1},
+		{Op: OpGet, Items: []record.Entry{b, c}, Count: 3},
+		{Op: OpGet, Items: []record.Entry{bare}, Count: 1},
 		{Op: OpPut, Existed: true, Skipped: true},
 	}}
 	if !reflect.DeepEqual(r, want) {
@@ -195,8 +197,8 @@ func TestReadOnlyTxn(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("a", "1"), put("b", "2"), put("c", "3"))
 	exists := []Compare{{Key: "a", Target: TargetExists, Op: Equal, Number: 1}}
-	inner := Txn{If: exists, Then: []TxnOp{opGet(SingleKey("b"))}, Else: []TxnOp{opGet(SingleKey("c"))}}
-	reads := then(opGet(Span{}), TxnOp{Op: OpTxn, Txn: &inner})
+	inner := Txn{If: exists, Then: []TxnOp{opGet(record.SingleKey("b"))}, Else: []TxnOp{opGet(record.SingleKey("c"))}}
+	reads := then(opGet(record.Span{}), TxnOp{Op: OpTxn, Txn: &inner})
 	v, err := s.View(0)
 	if err != nil || !reads.ReadOnly() {
 		t.Fatal(err, reads.ReadOnly())
@@ -211,7 +213,7 @@ func TestReadOnlyTxn(t *testing.T) {
 	}
 	large := Command{Op: OpTxn, Txn: &Txn{}}
 	apply(t, s, put("large", strings.Repeat("v", MaxTxnReadBytes/2+1)))
-	large.Txn.Then = []TxnOp{opGet(SingleKey("large")), opGet(SingleKey("large"))}
+	large.Txn.Then = []TxnOp{opGet(record.SingleKey("large")), opGet(record.SingleKey("large"))}
 	if got := v.Txn(&large); got.Refused != RefusedTooLarge {
 		t.Errorf("too large: %+v", got)
 	}
@@ -219,7 +221,7 @@ func TestReadOnlyTxn(t *testing.T) {
 	if got := v.Txn(&reads); got.Refused != RefusedForbidden {
 		t.Errorf("with a deleted token: %+v", got)
 	}
-	for _, o := range []TxnOp{opPut("a", ""), opDel(Span{}), deep(3)} {
+	for _, o := range []TxnOp{opPut("a", ""), opDel(record.Span{}), deep(3)} {
 		if c := (Command{Op: OpTxn, Txn: &Txn{Else: []TxnOp{o}}}); c.ReadOnly() != (o.Op == OpTxn) {
 			t.Errorf("%+v: ReadOnly returns %v", o, c.ReadOnly())
 		}
@@ -236,9 +238,9 @@ func TestNestedTxn(t *testing.T) {
 		opPut("a", "2"),
 		TxnOp{Op: OpTxn, Txn: &Txn{If: is(1), Then: []TxnOp{
 			opPut("b", ""),
-			{Op: OpTxn, Txn: &Txn{If: is(2), Then: []TxnOp{opDel(Span{})}}},
+			{Op: OpTxn, Txn: &Txn{If: is(2), Then: []TxnOp{opDel(record.Span{})}}},
 		}}},
-		opGet(Prefix("b")),
+		opGet(record.Prefix("b")),
 	))[0].Txn
 	var done []string
 	for _, o := range r.Ops {
@@ -304,14 +306,14 @@ func TestTxnMovesImplicitLease(t *testing.T) {
 	if l, ok := s.Lease(1); !ok || l.Keys != 1 {
 		t.Errorf("%+v, %v", l, ok)
 	}
-	apply(t, s, then(opDel(SingleKey("b")), opPut("c", "")))
+	apply(t, s, then(opDel(record.SingleKey("b")), opPut("c", "")))
 	if s.Leases() != 0 {
 		t.Errorf("%d leases", s.Leases())
 	}
 }
 
 func TestValidate(t *testing.T) {
-	long, ttl, many := strings.Repeat("k", MaxKeySize+1), 5*time.Second, make([]int64, MaxRevisions+1)
+	long, ttl, many := strings.Repeat("k", record.MaxKeySize+1), 5*time.Second, make([]int64, MaxRevisions+1)
 	compare := func(c Compare) Command { return txn(Txn{If: []Compare{c}}) }
 	is := []Compare{{Key: "a", Target: TargetVersion, Op: Equal}}
 	putA := []TxnOp{opPut("a", "")}
@@ -328,8 +330,8 @@ func TestValidate(t *testing.T) {
 		"no revisions":                      {Op: OpDelete, Key: "a", If: Precondition{Kind: CheckAnyOf}},
 		"too many revisions":                {Op: OpDelete, Key: "a", If: Precondition{Kind: CheckNoneOf, Revisions: many}},
 		"negative revision":                 {Op: OpDelete, Key: "a", If: Precondition{Kind: CheckAnyOf, Revisions: []int64{-1}}},
-		"long start":                        {Op: OpDeleteRange, Span: Span{Start: long + "k"}},
-		"long end":                          {Op: OpDeleteRange, Span: Span{End: long + "k"}},
+		"long start":                        {Op: OpDeleteRange, Span: record.Span{Start: long + "k"}},
+		"long end":                          {Op: OpDeleteRange, Span: record.Span{End: long + "k"}},
 		"grant without TTL":                 {Op: OpGrant},
 		"keep-alive without a lease":        {Op: OpKeepAlive},
 		"keep-alive, invalid TTL":           {Op: OpKeepAlive, Lease: 1, TTL: 1},
@@ -342,7 +344,7 @@ func TestValidate(t *testing.T) {
 		"empty idempotency key":             {Op: OpDelete, Key: "a", IdempotencyKey: &IdempotencyKey{}},
 		"long idempotency key":              {Op: OpDelete, Key: "a", IdempotencyKey: &IdempotencyKey{Key: long[:MaxIdempotencyKey+1]}},
 		"missing transaction":               {Op: OpTxn},
-		"comparison of a long span":         compare(Compare{Span: Span{Start: long + "k"}, Target: TargetVersion, Op: Equal}),
+		"comparison of a long span":         compare(Compare{Span: record.Span{Start: long + "k"}, Target: TargetVersion, Op: Equal}),
 		"too many skipped leases":           {Op: OpBumpRevision, Lease: MaxSkippedLease + 1},
 		"reserved renewed lease":            {Op: OpAdvanceClock, Advance: ClockAdvance{Renewed: []int64{-2, -1}}},
 		"renewed leases out of order":       {Op: OpAdvanceClock, Advance: ClockAdvance{Renewed: []int64{1, -2}}},
@@ -362,15 +364,15 @@ func TestValidate(t *testing.T) {
 		"exists less":                       compare(Compare{Key: "a", Target: TargetExists, Op: Less}),
 		"exists 2":                          compare(Compare{Key: "a", Target: TargetExists, Op: Equal, Number: 2}),
 		"put twice":                         then(opPut("a", ""), opPut("b", ""), opPut("a", "")),
-		"put, deleted and put again":        then(opPut("a", ""), opDel(Span{}), opPut("a", "")),
+		"put, deleted and put again":        then(opPut("a", ""), opDel(record.Span{}), opPut("a", "")),
 		"put twice in else":                 txn(Txn{Else: []TxnOp{opPut("a", ""), opPut("a", "")}}),
 		"put without key":                   then(opPut("", "")),
 		"put with TTL and lease":            then(TxnOp{Op: OpPut, Key: "a", TTL: ttl, Lease: 1}),
 		"delete of one key":                 then(TxnOp{Op: OpDelete, Key: "a"}),
 		"op 0":                              then(TxnOp{}),
 		"negative limit":                    then(TxnOp{Op: OpGet, Limit: -1}),
-		"long start in a get":               then(opGet(Span{Start: long + "k"})),
-		"get in an import":                  txn(Txn{SeparateRevisions: true, Then: []TxnOp{opGet(Span{})}}),
+		"long start in a get":               then(opGet(record.Span{Start: long + "k"})),
+		"get in an import":                  txn(Txn{SeparateRevisions: true, Then: []TxnOp{opGet(record.Span{})}}),
 		"else in an import":                 txn(Txn{SeparateRevisions: true, Else: putA}),
 		"transaction in an import":          txn(Txn{SeparateRevisions: true, If: is, Then: []TxnOp{inside(putA...)}}),
 		"invalid put in an import":          txn(Txn{SeparateRevisions: true, Then: []TxnOp{opPut("", "")}}),
@@ -380,15 +382,15 @@ func TestValidate(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]Command{
-		"span of the longest key":       {Op: OpDeleteRange, Span: SingleKey(long[1:])},
+		"span of the longest key":       {Op: OpDeleteRange, Span: record.SingleKey(long[1:])},
 		"shortest TTL":                  {Op: OpGrant, TTL: time.Millisecond},
 		"longest TTL":                   {Op: OpGrant, TTL: MaxTTL},
-		"deleted, put and read":         then(opDel(Span{}), opPut("a", ""), opGet(Span{}), opPut("b", "")),
-		"put, then deleted":             then(opPut("a", ""), inside(opPut("b", "")), opDel(Span{})),
+		"deleted, put and read":         then(opDel(record.Span{}), opPut("a", ""), opGet(record.Span{}), opPut("b", "")),
+		"put, then deleted":             then(opPut("a", ""), inside(opPut("b", "")), opDel(record.Span{})),
 		"maximum number of levels":      then(deep(MaxTxnDepth)),
 		"put in both nested branches":   then(TxnOp{Op: OpTxn, Txn: &Txn{Then: putA, Else: putA}}, opPut("b", "")),
 		"put in both branches":          txn(Txn{Then: putA, Else: putA}),
-		"a key many times in an import": txn(Txn{SeparateRevisions: true, Then: append(putA, opDel(Span{}), putA[0])}),
+		"a key many times in an import": txn(Txn{SeparateRevisions: true, Then: append(putA, opDel(record.Span{}), putA[0])}),
 		"invalid but unused fields":     {Op: OpDelete, Key: "a", TTL: -1, Lease: -1, Txn: &Txn{Else: []TxnOp{{}}}},
 	} {
 		if err := (&Batch{Commands: []Command{c}}).validate(); err != nil {

@@ -2,7 +2,8 @@ package kv
 
 import (
 	"cmp"
-	"strings"
+
+	"pontoon/internal/data/record"
 )
 
 // A small transaction can need a lot of memory to execute: for the entries that it returns, and for copies of the
@@ -21,8 +22,8 @@ const (
 // TxnCost describes the operations in all branches of a transaction.
 type TxnCost struct {
 	ops    int
-	ranges []*TxnOp // gets that can return several entries
-	Kept   []Span   // the individual keys whose values are kept
+	ranges []*TxnOp      // gets that can return several entries
+	Kept   []record.Span // the individual keys whose values are kept
 }
 
 // Cost collects the operations that determine how much memory the transaction needs.
@@ -39,17 +40,12 @@ func (c *TxnCost) add(t *Txn) {
 			case o.Op == OpTxn:
 				c.add(o.Txn)
 			case o.KeepValue:
-				c.Kept = append(c.Kept, SingleKey(o.Key))
-			case o.Op == OpGet && o.Limit != 1 && !o.Span.isSingleKey():
+				c.Kept = append(c.Kept, record.SingleKey(o.Key))
+			case o.Op == OpGet && o.Limit != 1 && !o.Span.IsSingleKey():
 				c.ranges = append(c.ranges, o)
 			}
 		}
 	}
-}
-
-func (s Span) isSingleKey() bool {
-	start, ok := strings.CutSuffix(s.End, "\x00")
-	return ok && start == s.Start
 }
 
 // Low reports whether the transaction needs at most 64 KiB, regardless of the data.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/record"
 )
 
 // etcd's users and roles are a view of tokens. A user is a token with roles. A role is stored as a token with grants
@@ -117,8 +118,8 @@ func (a *AuthChange) validate() error {
 }
 
 func (g *Grant) validate() error {
-	if max(len(g.Prefix), len(g.End)) > MaxKeySize {
-		return fmt.Errorf("the keys of a grant can have at most %d bytes", MaxKeySize)
+	if max(len(g.Prefix), len(g.End)) > record.MaxKeySize {
+		return fmt.Errorf("the keys of a grant can have at most %d bytes", record.MaxKeySize)
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"pontoon/internal/data/record"
 )
 
 func auth(a AuthChange) Command { return Command{Op: OpAuth, Auth: &a, By: Anonymous} }
@@ -68,7 +70,7 @@ func TestRolesGiveAndTakeRights(t *testing.T) {
 	allowed := func(s *State, c Command) bool { return s.Allowed(new(by(s, "App @1", c))) }
 	probe := Command{Op: OpPut, Key: "w1", If: Precondition{Kind: CheckExists}}
 	if !allowed(s, put("b", "")) || !allowed(s, put("w1", "")) || allowed(s, put("c", "")) || allowed(s, probe) ||
-		allowed(s, then(TxnOp{Op: OpGet, Span: SingleKey("w1")})) || allowed(s, auth(AuthChange{Op: AddRole, Role: "x"})) {
+		allowed(s, then(TxnOp{Op: OpGet, Span: record.SingleKey("w1")})) || allowed(s, auth(AuthChange{Op: AddRole, Role: "x"})) {
 		t.Error("the user's rights differ from those of its role")
 	}
 	for _, a := range []AuthChange{

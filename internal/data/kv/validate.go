@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"pontoon/internal/data/record"
 )
 
 // maxMillis limits times in milliseconds, so that adding a TTL cannot overflow.
@@ -59,7 +61,7 @@ func validateDelete(c Command) error {
 	return c.If.validate()
 }
 
-func validateDeleteRange(c Command) error { return c.Span.validate() }
+func validateDeleteRange(c Command) error { return checkSpan(c.Span) }
 
 func validateTxn(c Command) error {
 	if c.Txn == nil {
@@ -172,7 +174,7 @@ func checkSize(what string, bytes, least, most int64) error {
 	return nil
 }
 
-func checkKey(key string) error { return checkSize("a key", int64(len(key)), 1, MaxKeySize) }
+func checkKey(key string) error { return checkSize("a key", int64(len(key)), 1, record.MaxKeySize) }
 
 func checkValue(value []byte) error { return checkSize("a value", int64(len(value)), 0, MaxValueSize) }
 
@@ -199,15 +201,15 @@ func checkTTL(ttl time.Duration) error {
 }
 
 func checkLease(id int64) error {
-	if !IsLeaseID(id) {
+	if !record.IsLeaseID(id) {
 		return fmt.Errorf("invalid lease ID %d", id)
 	}
 	return nil
 }
 
-// validate allows one byte more than in a key, which SingleKey needs.
-func (s Span) validate() error {
-	if len(s.Start) > MaxKeySize+1 || len(s.End) > MaxKeySize+1 {
+// checkSpan allows one byte more than in a key, which SingleKey needs.
+func checkSpan(s record.Span) error {
+	if len(s.Start) > record.MaxKeySize+1 || len(s.End) > record.MaxKeySize+1 {
 		return fmt.Errorf("the ends of a span are too long, with %d and %d bytes", len(s.Start), len(s.End))
 	}
 	return nil
@@ -281,7 +283,7 @@ func (c *Compare) validate() error {
 	case c.Key != "":
 		return checkKey(c.Key)
 	}
-	return c.Span.validate()
+	return checkSpan(c.Span)
 }
 
 func (o *TxnOp) validate() error {
@@ -297,12 +299,12 @@ func (o *TxnOp) validate() error {
 		}
 		return checkPut(o.Key, o.TTL, o.Lease)
 	case OpDeleteRange:
-		return o.Span.validate()
+		return checkSpan(o.Span)
 	case OpGet:
 		if o.Limit < 0 || o.Limit > 1<<31-1 {
 			return fmt.Errorf("invalid limit %d", o.Limit)
 		}
-		return o.Span.validate()
+		return checkSpan(o.Span)
 	case OpTxn:
 		if o.Txn == nil || o.Txn.SeparateRevisions || o.Txn.CountsOnly {
 			return errors.New("the nested transaction is missing or invalid")

@@ -6,6 +6,8 @@ import (
 	"iter"
 	"slices"
 	"strings"
+
+	"pontoon/internal/data/record"
 )
 
 // Errors of reading a revision.
@@ -49,9 +51,9 @@ func (v *View) Revision() int64 { return v.revision }
 func (v *View) State() *State { return v.state }
 
 // Get returns the entry that the key had, and whether it existed.
-func (v *View) Get(key string) (Entry, bool) {
+func (v *View) Get(key string) (record.Entry, bool) {
 	v.prepare()
-	r, ok := v.items.Get(pivot(key))
+	r, ok := v.items.Get(record.Pivot(key))
 	return v.state.entry(r), ok
 }
 
@@ -71,14 +73,14 @@ func (v *View) Prepare(stop func() error) error {
 	history := v.state.History()
 	restored := 0
 	// restore gives a key the record r, or deletes the key if there is none. key is any record with that key.
-	restore := func(key, r record) error {
+	restore := func(key, r record.Record) error {
 		restored++
 		if restored%stopEvery == 1 {
 			if err := stop(); err != nil {
 				return err
 			}
 		}
-		if r != noRecord {
+		if r != record.None {
 			items.Set(r)
 		} else {
 			items.Delete(key)
@@ -151,27 +153,27 @@ func (v *View) Reuse(detached *View) {
 const stopEvery = 4096
 
 // Ascend calls f for each entry in the span, in ascending order of keys, until f returns false.
-func (v *View) Ascend(span Span, f func(Entry) bool) {
+func (v *View) Ascend(span record.Span, f func(record.Entry) bool) {
 	v.prepare()
-	v.items.walk(span, false, func(r record) bool { return f(v.state.entry(r)) })
+	v.items.walk(span, false, func(r record.Record) bool { return f(v.state.entry(r)) })
 }
 
 // Count returns the number of keys in the span.
-func (v *View) Count(span Span) int {
+func (v *View) Count(span record.Span) int {
 	v.prepare()
 	return v.items.count(span)
 }
 
 // Range returns the results of both Count and Ascend. For a single key, it searches the tree only once.
-func (v *View) Range(span Span) (count int, entries iter.Seq[Entry]) {
-	if !span.isSingleKey() {
-		return v.Count(span), func(yield func(Entry) bool) { v.Ascend(span, yield) }
+func (v *View) Range(span record.Span) (count int, entries iter.Seq[record.Entry]) {
+	if !span.IsSingleKey() {
+		return v.Count(span), func(yield func(record.Entry) bool) { v.Ascend(span, yield) }
 	}
 	e, ok := v.Get(span.Start)
 	if !ok {
-		return 0, func(func(Entry) bool) {}
+		return 0, func(func(record.Entry) bool) {}
 	}
-	return 1, func(yield func(Entry) bool) { yield(e) }
+	return 1, func(yield func(record.Entry) bool) { yield(e) }
 }
 
 // Txn executes a read-only transaction (Command.ReadOnly) with the same result as Apply. The view
@@ -185,7 +187,7 @@ func (v *View) Txn(c *Command) Result {
 
 // Query selects what List returns.
 type Query struct {
-	Span    Span
+	Span    record.Span
 	Reverse bool // sort in descending order
 	// Delimiter groups keys that contain it after Prefix. Each group is one item: the part of its
 	// keys up to and including the delimiter. Span must then be the span of Prefix. If Delimiter is
@@ -207,12 +209,12 @@ type Query struct {
 // Page is the result of a Query.
 type Page struct {
 	Revision     int64
-	Count        int      // all keys in the span, regardless of Limit and After
-	Items        []Entry  // in the requested order
-	Prefixes     []string // groups made by Delimiter, in the requested order
-	More         bool     // there is another page
-	Last         string   // Query.After for the next page
-	LastIsPrefix bool     // Query.AfterIsPrefix for the next page
+	Count        int            // all keys in the span, regardless of Limit and After
+	Items        []record.Entry // in the requested order
+	Prefixes     []string       // groups made by Delimiter, in the requested order
+	More         bool           // there is another page
+	Last         string         // Query.After for the next page
+	LastIsPrefix bool           // Query.AfterIsPrefix for the next page
 }
 
 // List returns one page.
@@ -225,16 +227,17 @@ func (v *View) List(q Query) Page {
 
 // spanAfter returns the part of the span that follows a key in the order of the query. If prefix is
 // set, after is a prefix, and all keys that start with it are skipped.
-func (q *Query) spanAfter(span Span, after string, prefix bool) Span {
+func (q *Query) spanAfter(span record.Span, after string, prefix bool) record.Span {
 	switch {
 	case q.Reverse:
 		if span.End == "" || after < span.End {
 			span.End = after
 		}
 	case prefix:
-		end := Prefix(after).End
+		end := record.Prefix(after).End
 		if end == "" {
-			return Span{"\x00", "\x00"} // an empty span, because no key follows a prefix of only 0xff bytes
+			// The span is empty, because no key follows a prefix of only 0xff bytes.
+			return record.Span{Start: "\x00", End: "\x00"}
 		}
 		span.Start = max(span.Start, end)
 	default:
@@ -273,9 +276,9 @@ func (l *lister) run() {
 	}
 	for !rest.Empty() {
 		group := ""
-		l.v.items.walk(rest, l.q.Reverse, func(r record) bool {
+		l.v.items.walk(rest, l.q.Reverse, func(r record.Record) bool {
 			l.visited++
-			group = l.q.group(r.key())
+			group = l.q.group(r.Key())
 			return group == "" && l.addItem(r)
 		})
 		if group == "" || !l.fits(int64(len(group))) {
@@ -302,12 +305,12 @@ func (l *lister) fits(size int64) bool {
 	return true
 }
 
-func (l *lister) addItem(r record) bool {
+func (l *lister) addItem(r record.Record) bool {
 	e := l.v.state.entry(r)
 	if l.q.KeysOnly {
 		e.Value = nil
 	}
-	if !l.fits(e.size()) {
+	if !l.fits(e.Size()) {
 		return false
 	}
 	l.p.Items = append(l.p.Items, e)

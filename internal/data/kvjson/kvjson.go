@@ -15,7 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/strictjson"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // MinTTL and MaxTTL limit the TTLs that clients of the HTTP API can set. etcd's API allows longer ones (kv.MaxTTL).
@@ -29,7 +29,7 @@ var WantTTL = fmt.Sprintf("a duration in whole milliseconds between %v and %dh (
 	MinTTL, MaxTTL/time.Hour, MaxTTL/(24*time.Hour))
 
 // Entry converts an entry with its value, which is not copied.
-func Entry(e *kv.Entry) api.Entry {
+func Entry(e *record.Entry) api.Entry {
 	a := api.Entry{
 		Key:            e.Key,
 		Value:          e.Value,
@@ -48,7 +48,7 @@ func Entry(e *kv.Entry) api.Entry {
 }
 
 // ListEntry is like Entry, but omits the value if keysOnly is set.
-func ListEntry(e *kv.Entry, keysOnly bool) api.Entry {
+func ListEntry(e *record.Entry, keysOnly bool) api.Entry {
 	shown := Entry(e)
 	if keysOnly {
 		shown.Value = nil
@@ -56,10 +56,10 @@ func ListEntry(e *kv.Entry, keysOnly bool) api.Entry {
 	return shown
 }
 
-// ParseLeaseID parses a decimal number that kv.IsLeaseID accepts. It rejects a plus sign and leading zeros.
+// ParseLeaseID parses a decimal number that record.IsLeaseID accepts. It rejects a plus sign and leading zeros.
 func ParseLeaseID(s string) (int64, bool) {
 	id, err := strconv.ParseInt(s, 10, 64)
-	return id, err == nil && strconv.FormatInt(id, 10) == s && kv.IsLeaseID(id)
+	return id, err == nil && strconv.FormatInt(id, 10) == s && record.IsLeaseID(id)
 }
 
 // Reader is a strictjson.Reader that also reads the parts of an entry.

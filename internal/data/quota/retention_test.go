@@ -9,6 +9,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // testCluster is a state with the Retention of its leader, and a fake clock.
@@ -93,7 +94,7 @@ func TestRecentChangesLeaveMemoryForRequests(t *testing.T) {
 	}
 
 	c.write(40, 160)
-	deleted := c.apply(kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("large/")})
+	deleted := c.apply(kv.Command{Op: kv.OpDeleteRange, Span: record.Prefix("large/")})
 	c.put()
 	c.pass(time.Minute)
 	if c.state.Len() != 1 || !c.has(deleted) {

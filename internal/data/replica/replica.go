@@ -18,6 +18,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Replica is the state of a member with its lock.
@@ -52,7 +53,7 @@ func (r *Replica) KeepAliveInMemory(c *kv.Command) (kv.Result, bool) {
 
 // Get returns the entry of key at revision, or the current one if revision is 0, and the revision that was read.
 // Errors are errs.KeyNotFound, errs.FutureRevision, *errs.CompactedError, errs.ReadTimeout and errs.Stopping.
-func (r *Replica) Get(ctx context.Context, key string, revision int64) (kv.Entry, int64, error) {
+func (r *Replica) Get(ctx context.Context, key string, revision int64) (record.Entry, int64, error) {
 	if revision > 0 {
 		e, err := r.getAt(ctx, key, revision)
 		return e, revision, err
@@ -62,14 +63,14 @@ func (r *Replica) Get(ctx context.Context, key string, revision int64) (kv.Entry
 	defer r.RUnlock()
 	e, ok := r.State.Get(key)
 	if !ok {
-		return kv.Entry{}, r.State.Revision(), errs.KeyNotFound
+		return record.Entry{}, r.State.Revision(), errs.KeyNotFound
 	}
 	return e, r.State.Revision(), nil
 }
 
 // getAt returns the entry of key at revision. If the key has changed since, it searches the history: without the
 // lock, and with a slot of PastReads.
-func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Entry, error) {
+func (r *Replica) getAt(ctx context.Context, key string, revision int64) (record.Entry, error) {
 	e, _, unchanged, err := r.getUnchanged(key, revision)
 	if unchanged || err != nil {
 		return e, err
@@ -77,7 +78,7 @@ func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Ent
 
 	done, err := r.acquireUndoSlot(ctx, revision)
 	if err != nil {
-		return kv.Entry{}, err
+		return record.Entry{}, err
 	}
 	defer done()
 
@@ -88,7 +89,7 @@ func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Ent
 	}
 	e, existed := history.Before(key, revision)
 	if !existed {
-		return kv.Entry{}, errs.KeyNotFound
+		return record.Entry{}, errs.KeyNotFound
 	}
 
 	if e.Lease != 0 {
@@ -101,15 +102,15 @@ func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Ent
 }
 
 // getUnchanged returns the entry of key if it has not changed since revision, and otherwise the current history.
-func (r *Replica) getUnchanged(key string, revision int64) (kv.Entry, kv.History, bool, error) {
+func (r *Replica) getUnchanged(key string, revision int64) (record.Entry, kv.History, bool, error) {
 	r.RLock()
 	defer r.RUnlock()
 	if _, err := viewAt(r.State, revision); err != nil {
-		return kv.Entry{}, kv.History{}, false, err
+		return record.Entry{}, kv.History{}, false, err
 	}
 	e, ok := r.State.Get(key)
 	if !ok || e.ModRevision > revision {
-		return kv.Entry{}, r.State.History(), false, nil
+		return record.Entry{}, r.State.History(), false, nil
 	}
 	return e, kv.History{}, true, nil
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // newState returns a state with one revision for each line of a script. A line is SECOND AUTHOR OPERATION..., and an
@@ -37,7 +38,7 @@ func newState(t *testing.T, script string, archived bool) *kv.State {
 
 func parseOp(text string) kv.TxnOp {
 	if prefix, isDelete := strings.CutPrefix(text, "-"); isDelete {
-		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.Prefix(prefix)}
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: record.Prefix(prefix)}
 	}
 	key, value, _ := strings.Cut(text, "=")
 	op := kv.TxnOp{Op: kv.OpPut, Key: key, Value: []byte(value)}

@@ -21,7 +21,7 @@ import (
 	"unicode/utf8"
 
 	"pontoon/api"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Planner builds a plan key by key. With the zero options, it does not touch keys that have changed since the mistake.
@@ -48,7 +48,7 @@ const (
 
 // Add compares an old version of a key with its current entry, which is zero if the key is missing. It reports whether
 // the plan changes the key.
-func (p *Planner) Add(old *Version, now *kv.Entry) (changes bool) {
+func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
 	exists := now.ModRevision != 0
 	if old.Exists == exists && bytes.Equal(old.Value, now.Value) {
 		return false
@@ -64,7 +64,7 @@ func (p *Planner) Add(old *Version, now *kv.Entry) (changes bool) {
 }
 
 // showValues adds the values of a group's latest key to the plan, if they are text and there is space.
-func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *kv.Entry) {
+func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *record.Entry) {
 	size := len(old.Key) + len(old.Value) + len(now.Value)
 	if group.Count > maxValueKeys || p.shown[group]+size > maxValuesBytes {
 		return
@@ -88,7 +88,7 @@ func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *kv.Entry) {
 }
 
 // groupFor decides what happens to a key that differs from its old version.
-func (p *Planner) groupFor(old *Version, now *kv.Entry) *api.PlanKeys {
+func (p *Planner) groupFor(old *Version, now *record.Entry) *api.PlanKeys {
 	leased := old.Leased || now.Lease != 0
 	changedSince := now.ModRevision != old.ReplacedBy
 	forced := p.Overwrite || (p.Delete && !old.Exists)

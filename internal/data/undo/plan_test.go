@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"pontoon/api"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // groupsOf returns the names of the groups that have keys.
@@ -24,29 +24,29 @@ func TestPlanner(t *testing.T) {
 	replaced := Version{Value: []byte("old"), Exists: true, ReplacedBy: mistake}
 	created := Version{ReplacedBy: mistake}
 	leased := Version{Value: []byte("old"), Exists: true, Leased: true}
-	entry := func(value string, revision int64) kv.Entry {
-		return kv.Entry{Value: []byte(value), ModRevision: revision}
+	entry := func(value string, revision int64) record.Entry {
+		return record.Entry{Value: []byte(value), ModRevision: revision}
 	}
 
 	planners := [4]Planner{{}, {Overwrite: true}, {Delete: true}, {Overwrite: true, Leases: true}}
 	for _, row := range []struct {
 		name string
 		old  Version
-		now  kv.Entry
+		now  record.Entry
 		want [4]string // for each of the planners
 	}{
-		{"deleted", deleted, kv.Entry{}, [4]string{"create", "create", "create", "create"}},
-		{"deleted with an empty value", Version{Exists: true}, kv.Entry{}, [4]string{"create", "create", "create", "create"}},
+		{"deleted", deleted, record.Entry{}, [4]string{"create", "create", "create", "create"}},
+		{"deleted with an empty value", Version{Exists: true}, record.Entry{}, [4]string{"create", "create", "create", "create"}},
 		{"deleted, and back", deleted, entry("old", later), [4]string{}},
 		{"deleted, and written again", deleted, entry("new", later), [4]string{"keep", "overwrite", "keep", "overwrite"}},
 		{"replaced", replaced, entry("bad", mistake), [4]string{"overwrite", "overwrite", "overwrite", "overwrite"}},
 		{"replaced twice", replaced, entry("new", later), [4]string{"keep", "overwrite", "keep", "overwrite"}},
-		{"replaced, then deleted", replaced, kv.Entry{}, [4]string{"keep", "create", "keep", "create"}},
+		{"replaced, then deleted", replaced, record.Entry{}, [4]string{"keep", "create", "keep", "create"}},
 		{"created", created, entry("", mistake), [4]string{"delete", "delete", "delete", "delete"}},
 		{"created, and written again", created, entry("new", later), [4]string{"keep", "delete", "delete", "delete"}},
-		{"created, then deleted", created, kv.Entry{}, [4]string{}},
-		{"had a lease", leased, kv.Entry{}, [4]string{"leased", "leased", "leased", "create"}},
-		{"has a lease", deleted, kv.Entry{ModRevision: later, Lease: 1}, [4]string{"leased", "leased", "leased", "overwrite"}},
+		{"created, then deleted", created, record.Entry{}, [4]string{}},
+		{"had a lease", leased, record.Entry{}, [4]string{"leased", "leased", "leased", "create"}},
+		{"has a lease", deleted, record.Entry{ModRevision: later, Lease: 1}, [4]string{"leased", "leased", "leased", "overwrite"}},
 	} {
 		for i, p := range planners {
 			changes := p.Add(&row.old, &row.now)
@@ -60,7 +60,7 @@ func TestPlanner(t *testing.T) {
 func TestPlanCountsMoreKeysThanItLists(t *testing.T) {
 	var p Planner
 	for range 1000 {
-		p.Add(&Version{Key: strings.Repeat("k", 1024-64), Exists: true}, &kv.Entry{})
+		p.Add(&Version{Key: strings.Repeat("k", 1024-64), Exists: true}, &record.Entry{})
 	}
 	if group := p.Plan.Create; group.Count != 1000 || len(group.Items) != maxListedBytes/1024 {
 		t.Errorf("%d keys, of which %d are listed", group.Count, len(group.Items))
@@ -69,14 +69,16 @@ func TestPlanCountsMoreKeysThanItLists(t *testing.T) {
 
 func TestPlanValuesAreLimited(t *testing.T) {
 	var p Planner
-	create := func(key, value string) { p.Add(&Version{Key: key, Value: []byte(value), Exists: true}, &kv.Entry{}) }
+	create := func(key, value string) {
+		p.Add(&Version{Key: key, Value: []byte(value), Exists: true}, &record.Entry{})
+	}
 	create("\xff", "binary key")
 	create("binary value", "\xff")
 	create("large", strings.Repeat("x", maxValuesBytes))
 	for range 2 * maxValueKeys {
 		create("created", "")
 	}
-	now := kv.Entry{Value: []byte("new"), ModRevision: 7}
+	now := record.Entry{Value: []byte("new"), ModRevision: 7}
 	p.Add(&Version{Key: "kept", Exists: true}, &now)
 	p.Add(&Version{Key: "deleted", ReplacedBy: 7}, &now)
 

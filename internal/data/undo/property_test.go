@@ -10,6 +10,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 )
 
@@ -63,7 +64,7 @@ func (v version) isPermanent() bool { return v.value != "" && v.value != "leased
 
 func contents(v *kv.View) map[string]version {
 	all := map[string]version{}
-	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+	v.Ascend(record.Span{}, func(e record.Entry) bool {
 		all[e.Key] = version{string(e.Value), e.ModRevision}
 		return true
 	})

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Selection is a union of key patterns. Each one is the list of the literal parts between its wildcards.
@@ -100,11 +101,11 @@ func (s Selection) query() url.Values {
 }
 
 // Spans returns, for each pattern, the span that contains its keys. A client needs the right to read all of them.
-func (s Selection) Spans() (spans []kv.Span) {
+func (s Selection) Spans() (spans []record.Span) {
 	for _, parts := range s {
-		span := kv.Prefix(parts[0])
+		span := record.Prefix(parts[0])
 		if len(parts) == 1 {
-			span = kv.SingleKey(parts[0])
+			span = record.SingleKey(parts[0])
 		}
 		spans = append(spans, span)
 	}
@@ -112,10 +113,10 @@ func (s Selection) Spans() (spans []kv.Span) {
 }
 
 // ascend calls f for each selected entry of v within a span, in ascending order of keys, until f fails.
-func (s Selection) ascend(v *kv.View, within kv.Span, f func(*kv.Entry) error) (err error) {
-	var current kv.Entry // reused, because it is on the heap
-	for _, span := range kv.MergeSpans(s.Spans()) {
-		v.Ascend(intersect(span, within), func(e kv.Entry) bool {
+func (s Selection) ascend(v *kv.View, within record.Span, f func(*record.Entry) error) (err error) {
+	var current record.Entry // reused, because it is on the heap
+	for _, span := range record.MergeSpans(s.Spans()) {
+		v.Ascend(intersect(span, within), func(e record.Entry) bool {
 			if s.Has(e.Key) {
 				current = e
 				err = f(&current)
@@ -130,7 +131,7 @@ func (s Selection) ascend(v *kv.View, within kv.Span, f func(*kv.Entry) error) (
 }
 
 // intersect returns the keys that are in both spans.
-func intersect(a, b kv.Span) kv.Span {
+func intersect(a, b record.Span) record.Span {
 	a.Start = max(a.Start, b.Start)
 	if a.End == "" || (b.End != "" && b.End < a.End) {
 		a.End = b.End

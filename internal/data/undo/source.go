@@ -5,6 +5,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Version is a key as it was before a mistake.
@@ -19,7 +20,7 @@ type Version struct {
 	Leased     bool
 }
 
-func versionOf(e *kv.Entry) Version {
+func versionOf(e *record.Entry) Version {
 	return Version{Key: e.Key, Value: e.Value, ModRevision: e.ModRevision, Exists: true, Leased: e.Lease != 0}
 }
 
@@ -30,7 +31,7 @@ type Source func(visit func(*Version) error) error
 // FromView returns the selected keys of a view.
 func FromView(v *kv.View, keys Selection) Source {
 	return func(visit func(*Version) error) error {
-		return keys.ascend(v, kv.Span{}, func(e *kv.Entry) error { return visit(new(versionOf(e))) })
+		return keys.ascend(v, record.Span{}, func(e *record.Entry) error { return visit(new(versionOf(e))) })
 	}
 }
 
@@ -83,10 +84,10 @@ func (s Source) InOrder() Source {
 // then.
 func (s Source) WithAbsent(base *kv.View, keys Selection) Source {
 	return func(visit func(*Version) error) error {
-		absent := func(e *kv.Entry) error { return visit(&Version{Key: e.Key}) }
+		absent := func(e *record.Entry) error { return visit(&Version{Key: e.Key}) }
 		next := "" // the first key that has not been visited
 		err := s(func(v *Version) error {
-			if err := keys.ascend(base, kv.Span{Start: next, End: v.Key}, absent); err != nil {
+			if err := keys.ascend(base, record.Span{Start: next, End: v.Key}, absent); err != nil {
 				return err
 			}
 			next = v.Key + "\x00"
@@ -95,6 +96,6 @@ func (s Source) WithAbsent(base *kv.View, keys Selection) Source {
 		if err != nil {
 			return err
 		}
-		return keys.ascend(base, kv.Span{Start: next}, absent)
+		return keys.ascend(base, record.Span{Start: next}, absent)
 	}
 }

@@ -1,6 +1,9 @@
 package undo
 
-import "pontoon/internal/data/kv"
+import (
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
+)
 
 // Undo plans how to bring back the versions from a source, and applies the plan.
 //
@@ -92,7 +95,7 @@ func (u *Undo) condition(key string, modRevision int64) kv.Compare {
 // op returns the operation that brings the version back.
 func (v *Version) op() kv.TxnOp {
 	if !v.Exists {
-		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(v.Key)}
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: record.SingleKey(v.Key)}
 	}
 	return kv.TxnOp{Op: kv.OpPut, Key: v.Key, Value: v.Value}
 }

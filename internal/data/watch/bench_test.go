@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // BenchmarkPublish publishes revisions that none, one or all of 10,000 watchers want. Readers empty the queues with
@@ -17,12 +18,12 @@ func BenchmarkPublish(b *testing.B) {
 		key    string
 		wanted int // number of watchers that receive the event
 	}{
-		{"keys", func(i int) Filter { return Filter{Spans: []kv.Span{kv.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/00042", 1},
-		{"keys-none", func(i int) Filter { return Filter{Spans: []kv.Span{kv.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/none", 0},
-		{"prefixes", func(i int) Filter { return Filter{Spans: []kv.Span{kv.Prefix(fmt.Sprintf("job/%05d/", i))}} }, "job/00042/x", 1},
-		{"one-prefix", func(int) Filter { return Filter{Spans: []kv.Span{kv.Prefix("job/")}} }, "job/00042", watchers},
+		{"keys", func(i int) Filter { return Filter{Spans: []record.Span{record.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/00042", 1},
+		{"keys-none", func(i int) Filter { return Filter{Spans: []record.Span{record.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/none", 0},
+		{"prefixes", func(i int) Filter { return Filter{Spans: []record.Span{record.Prefix(fmt.Sprintf("job/%05d/", i))}} }, "job/00042/x", 1},
+		{"one-prefix", func(int) Filter { return Filter{Spans: []record.Span{record.Prefix("job/")}} }, "job/00042", watchers},
 		{"spans", func(i int) Filter {
-			return Filter{Spans: []kv.Span{{Start: fmt.Sprintf("job/%05d", i), End: fmt.Sprintf("job/%05d", i+1)}}}
+			return Filter{Spans: []record.Span{{Start: fmt.Sprintf("job/%05d", i), End: fmt.Sprintf("job/%05d", i+1)}}}
 		}, "job/00042", 1},
 	} {
 		b.Run(row.name, func(b *testing.B) {
@@ -37,7 +38,7 @@ func BenchmarkPublish(b *testing.B) {
 					awake = append(awake, w)
 				}
 			}
-			events := []kv.Event{{Entry: kv.Entry{Key: row.key, Value: make([]byte, 100)}}}
+			events := []kv.Event{{Entry: record.Entry{Key: row.key, Value: make([]byte, 100)}}}
 			var batch [4]Message
 			revision := int64(0)
 			b.ReportAllocs()
@@ -65,7 +66,7 @@ func BenchmarkPublishLarge(b *testing.B) {
 	h := &Hub{}
 	var watchers []*Watcher
 	for range 10_000 {
-		w, err := h.Add(Filter{Spans: []kv.Span{kv.Prefix("job/")}}, 0)
+		w, err := h.Add(Filter{Spans: []record.Span{record.Prefix("job/")}}, 0)
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -73,7 +74,7 @@ func BenchmarkPublishLarge(b *testing.B) {
 	}
 	var events []kv.Event
 	for i := range 10_000 {
-		events = append(events, kv.Event{Entry: kv.Entry{Key: fmt.Sprintf("job/%05d", i)}})
+		events = append(events, kv.Event{Entry: record.Entry{Key: fmt.Sprintf("job/%05d", i)}})
 	}
 	var batch [4]Message
 	revision := int64(0)
@@ -91,13 +92,13 @@ func BenchmarkPublishLarge(b *testing.B) {
 func BenchmarkAddClose(b *testing.B) {
 	h := &Hub{}
 	for range 10_000 {
-		if _, err := h.Add(Filter{Spans: []kv.Span{kv.Prefix("job/")}}, 0); err != nil {
+		if _, err := h.Add(Filter{Spans: []record.Span{record.Prefix("job/")}}, 0); err != nil {
 			b.Fatal(err)
 		}
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		w, err := h.Add(Filter{Spans: []kv.Span{kv.Prefix("job/")}}, 0)
+		w, err := h.Add(Filter{Spans: []record.Span{record.Prefix("job/")}}, 0)
 		if err != nil {
 			b.Fatal(err)
 		}

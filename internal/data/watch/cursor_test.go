@@ -10,6 +10,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // cursorModel drives a Cursor as the APIs do. Its reference is a list of all matching events that is never compacted.
@@ -129,7 +130,7 @@ func TestCursorMatchesReference(t *testing.T) {
 
 func checkCursor(t *rapid.T) {
 	m := &cursorModel{store: newStore(t, &Hub{})}
-	m.filter = Filter{Spans: []kv.Span{kv.Prefix("a")}, NoDeletes: rapid.Bool().Draw(t, "no deletes")}
+	m.filter = Filter{Spans: []record.Span{record.Prefix("a")}, NoDeletes: rapid.Bool().Draw(t, "no deletes")}
 	m.hub.SetQueue(rapid.IntRange(1, 4).Draw(t, "queue"), DefaultMaxBytes)
 	m.apply(atomically("b"))
 	for range rapid.IntRange(0, 8).Draw(t, "old revisions") {

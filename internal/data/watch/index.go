@@ -5,6 +5,7 @@ import (
 	"sort"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // The index finds the terms (keys, prefixes and spans) that match an event, and the watchers of each term.
@@ -20,8 +21,8 @@ import (
 // term is a key, a prefix or a span, with its watchers.
 type term struct {
 	kind     termKind
-	keys     kv.Span // all keys that match
-	id       kv.Span // in index.terms: like keys, but a key or prefix has only Start
+	keys     record.Span // all keys that match
+	id       record.Span // in index.terms: like keys, but a key or prefix has only Start
 	watchers map[*Watcher]bool
 
 	// The following fields are used while a revision is published: the range of matching events, and the message that
@@ -43,7 +44,7 @@ const (
 // index is guarded by the lock of its Hub.
 type index struct {
 	all      map[*Watcher]bool
-	terms    [termKinds]map[kv.Span]*term
+	terms    [termKinds]map[record.Span]*term
 	prefixes []int // number of prefixes by their length
 
 	// Used while a revision is published. The slices keep their capacity.
@@ -57,7 +58,7 @@ func (x *index) add(w *Watcher, f *Filter) {
 	if x.all == nil {
 		x.all = map[*Watcher]bool{}
 		for kind := range x.terms {
-			x.terms[kind] = map[kv.Span]*term{}
+			x.terms[kind] = map[record.Span]*term{}
 		}
 	}
 	x.all[w] = true
@@ -67,14 +68,14 @@ func (x *index) add(w *Watcher, f *Filter) {
 }
 
 // join adds w to the term for these keys.
-func (x *index) join(w *Watcher, keys kv.Span) {
+func (x *index) join(w *Watcher, keys record.Span) {
 	kind := termSpan
 	id := keys
 	switch keys { // match checks every span, so use a key or a prefix if it means the same
-	case kv.SingleKey(keys.Start):
+	case record.SingleKey(keys.Start):
 		kind = termKey
 		id.End = ""
-	case kv.Prefix(keys.Start):
+	case record.Prefix(keys.Start):
 		kind = termPrefix
 		id.End = ""
 	}
@@ -125,11 +126,11 @@ func (x *index) match(events []kv.Event) []*Watcher {
 	x.events = events
 	for i := range events {
 		key := events[i].Entry.Key
-		x.touch(x.terms[termKey][kv.Span{Start: key}], i, i+1)
+		x.touch(x.terms[termKey][record.Span{Start: key}], i, i+1)
 		longest := min(len(key), len(x.prefixes)-1)
 		for n, count := range x.prefixes[:longest+1] {
 			if count > 0 {
-				x.touch(x.terms[termPrefix][kv.Span{Start: key[:n]}], i, i+1)
+				x.touch(x.terms[termPrefix][record.Span{Start: key[:n]}], i, i+1)
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // A single command can delete a million keys. Such a revision exceeds the limit of the watchers' queues. Watchers that
@@ -115,11 +116,11 @@ func (h *Hub) publishLarge(c kv.Changes) {
 
 // matching returns the changes that match the terms of w, without duplicates.
 func (w *Watcher) matching(c kv.Changes) (parts []kv.Changes) {
-	spans := make([]kv.Span, len(w.terms))
+	spans := make([]record.Span, len(w.terms))
 	for i, t := range w.terms {
 		spans[i] = t.keys
 	}
-	for _, span := range kv.MergeSpans(spans) {
+	for _, span := range record.MergeSpans(spans) {
 		if part := c.In(span); part.Len() > 0 {
 			parts = append(parts, part)
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // store is a state whose history passes changes to a hub before it drops them.
@@ -42,7 +43,7 @@ func atomically(keys ...string) kv.Command {
 	txn := &kv.Txn{}
 	for _, key := range keys {
 		if name, deleted := strings.CutPrefix(key, "-"); deleted {
-			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(name)})
+			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpDeleteRange, Span: record.SingleKey(name)})
 		} else {
 			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: name})
 		}
@@ -61,17 +62,17 @@ func TestLargeRevision(t *testing.T) {
 		want string
 		w    *Watcher
 	}{
-		{Filter{Spans: []kv.Span{kv.Prefix("")}}, "2:b/1 3:-a/1,-a/2,-a/3,b/2 4:b/1", nil},
-		{Filter{Spans: []kv.Span{kv.Prefix("b/")}}, "2:b/1 3:b/2 4:b/1", nil},
-		{Filter{Spans: []kv.Span{kv.Prefix("a/")}}, "3:-a/1,-a/2,-a/3", nil},
-		{Filter{Spans: []kv.Span{kv.Prefix("a/")}, NoDeletes: true}, "", nil},
-		{Filter{Spans: []kv.Span{kv.Prefix("")}, NoDeletes: true}, "2:b/1 3:b/2 4:b/1", nil},
-		{Filter{Spans: []kv.Span{kv.Prefix("")}, NoPuts: true}, "3:-a/1,-a/2,-a/3", nil},
-		{Filter{Spans: []kv.Span{kv.Prefix("")}, NoPuts: true, NoDeletes: true}, "", nil},
-		{Filter{Spans: []kv.Span{kv.SingleKey("a/2")}}, "3:-a/2", nil},
-		{Filter{Spans: []kv.Span{kv.SingleKey("a/4")}}, "", nil},
-		{Filter{Spans: []kv.Span{kv.SingleKey("b/2"), kv.SingleKey("a/2"), kv.Prefix("a/2"), kv.Prefix("x")}}, "3:-a/2,b/2", nil},
-		{Filter{Spans: []kv.Span{{Start: "a/2", End: "b/2"}, {Start: "a/3", End: "a/4"}}}, "2:b/1 3:-a/2,-a/3 4:b/1", nil},
+		{Filter{Spans: []record.Span{record.Prefix("")}}, "2:b/1 3:-a/1,-a/2,-a/3,b/2 4:b/1", nil},
+		{Filter{Spans: []record.Span{record.Prefix("b/")}}, "2:b/1 3:b/2 4:b/1", nil},
+		{Filter{Spans: []record.Span{record.Prefix("a/")}}, "3:-a/1,-a/2,-a/3", nil},
+		{Filter{Spans: []record.Span{record.Prefix("a/")}, NoDeletes: true}, "", nil},
+		{Filter{Spans: []record.Span{record.Prefix("")}, NoDeletes: true}, "2:b/1 3:b/2 4:b/1", nil},
+		{Filter{Spans: []record.Span{record.Prefix("")}, NoPuts: true}, "3:-a/1,-a/2,-a/3", nil},
+		{Filter{Spans: []record.Span{record.Prefix("")}, NoPuts: true, NoDeletes: true}, "", nil},
+		{Filter{Spans: []record.Span{record.SingleKey("a/2")}}, "3:-a/2", nil},
+		{Filter{Spans: []record.Span{record.SingleKey("a/4")}}, "", nil},
+		{Filter{Spans: []record.Span{record.SingleKey("b/2"), record.SingleKey("a/2"), record.Prefix("a/2"), record.Prefix("x")}}, "3:-a/2,b/2", nil},
+		{Filter{Spans: []record.Span{{Start: "a/2", End: "b/2"}, {Start: "a/3", End: "a/4"}}}, "2:b/1 3:-a/2,-a/3 4:b/1", nil},
 	}
 	for i := range watchers {
 		watchers[i].w = add(t, h, watchers[i].f, 1)
@@ -92,7 +93,7 @@ func TestLargeRevisionsAreBounded(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 1)
 	s := newStore(t, h)
-	slow, other := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0), add(t, h, Filter{Spans: []kv.Span{kv.Prefix("b")}}, 0)
+	slow, other := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("b")}}, 0)
 	for range maxLarge + 1 {
 		s.apply(atomically("a1", "a2"))
 		s.publish()
@@ -111,7 +112,7 @@ func TestTooLargeRevision(t *testing.T) {
 	h.SetQueue(100, 1)
 	h.SetLargest(500)
 	s := newStore(t, h)
-	a, b := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0), add(t, h, Filter{Spans: []kv.Span{kv.Prefix("b")}}, 0)
+	a, b := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("b")}}, 0)
 	ended := false
 	a.OnEnd(func() { ended = true })
 	s.apply(atomically("a1"), atomically("a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9"), atomically("b"))
@@ -130,7 +131,7 @@ func TestKeepIsBounded(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
 	s.apply(noHistory, atomically("a"))
-	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 1)
+	w := add(t, h, Filter{Spans: []record.Span{record.Prefix("")}}, 1)
 	for range maxKept + 1 {
 		s.apply(atomically("a"))
 	}
@@ -153,7 +154,7 @@ func TestDiscard(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
 	s.apply(noHistory)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.Prefix("")}}, 0)
 	s.apply(atomically("wrong"))
 	h.Discard()
 	s.publish()
@@ -166,7 +167,7 @@ func TestDiscard(t *testing.T) {
 func TestSkippedRevisions(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.Prefix("")}}, 0)
 	s.apply(atomically("a"), kv.Command{Op: kv.OpBumpRevision, Revision: 1000})
 	s.publish()
 	if got, st := takeAll(w, 1); got != "1:a" || st.Dropped || st.Delivered != 1000 {
@@ -185,7 +186,7 @@ func TestAnnounce(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
 	s.apply(atomically("a"), atomically("a"))
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("other")}}, 2)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("other")}}, 2)
 	for _, step := range []struct {
 		c        kv.Command
 		announce bool
@@ -212,7 +213,7 @@ func TestManyLargeRevisions(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 1)
 	s := newStore(t, h)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
 	for range maxLarge + 1 {
 		s.apply(atomically("a1", "a2"))
 		s.publish()
@@ -227,9 +228,9 @@ func TestLargeRevisionBeforeStart(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 1)
 	s := newStore(t, h)
-	add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0)
+	add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
 	s.apply(atomically("a1", "a2"))
-	late := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 1)
+	late := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 1)
 	s.publish()
 	if got, st := takeAll(late, 1); got != "" || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
@@ -241,7 +242,7 @@ func TestSmallRevisionAfterLargeOnes(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 3*eventBytes)
 	s := newStore(t, h)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0)
 	s.apply(slices.Repeat([]kv.Command{atomically("a", "b", "c", "d")}, maxLarge)...)
 	s.apply(atomically("a"))
 	s.publish()
@@ -255,7 +256,7 @@ func TestKeepOnlyOnce(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
 	s.apply(atomically("a"), atomically("a"))
-	add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 1)
+	add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 1)
 	changes := s.state.History()
 	published, first, again := h.Keep(changes, 1), h.Keep(changes, 2), h.Keep(changes, 2)
 	if published || !first || again {
@@ -267,7 +268,7 @@ func TestKeepOnlyOnce(t *testing.T) {
 func TestPublishAfterClose(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0)
 	h.Close()
 	h.Lost() // does not open the hub again
 	s.apply(atomically("a"))

@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // A watcher whose queue is empty has everything up to the published revision, so a revision counts as published only
 // when its events are in all queues.
 func TestDeliveredIsNotAhead(t *testing.T) {
 	var h Hub
-	w := add(t, &h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 1)
+	w := add(t, &h, Filter{Spans: []record.Span{record.Prefix("")}}, 1)
 	w.mu.Lock() // so that Publish cannot queue the event
 	done := make(chan struct{})
 	go func() { publish(&h, 2, "a"); close(done) }()
@@ -47,7 +48,7 @@ func TestOneRevisionIsCompacted(t *testing.T) {
 		apply(kv.Command{Op: kv.OpPut, Key: "a"})
 	}
 	var h Hub
-	w := add(t, &h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 2)
+	w := add(t, &h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 2)
 	apply(kv.Command{Op: kv.OpDropHistory, Revision: 3})
 	changes := s.History()
 	if changes.Compacted() != 3 || changes.Revision() != 4 {

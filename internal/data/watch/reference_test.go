@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // referenceHub is a simple implementation of Hub for comparison: it checks every event for every watcher.
@@ -113,15 +114,15 @@ func genFilter(t *rapid.T) Filter {
 		NoDeletes: rapid.IntRange(0, 4).Draw(t, "deletes") == 0,
 	}
 	for _, key := range rapid.SliceOfN(genKey, 0, 3).Draw(t, "keys") {
-		f.Spans = append(f.Spans, kv.SingleKey(key))
+		f.Spans = append(f.Spans, record.SingleKey(key))
 	}
 	for _, prefix := range rapid.SliceOfN(genKey, 0, 3).Draw(t, "prefixes") {
-		f.Spans = append(f.Spans, kv.Prefix(prefix))
+		f.Spans = append(f.Spans, record.Prefix(prefix))
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "spans") {
 		start := genKey.Draw(t, "start")
-		ends := []string{genKey.Draw(t, "end"), kv.SingleKey(start).End, kv.Prefix(start).End}
-		f.Spans = append(f.Spans, kv.Span{Start: start, End: rapid.SampledFrom(ends).Draw(t, "which end")})
+		ends := []string{genKey.Draw(t, "end"), record.SingleKey(start).End, record.Prefix(start).End}
+		f.Spans = append(f.Spans, record.Span{Start: start, End: rapid.SampledFrom(ends).Draw(t, "which end")})
 	}
 	return f
 }

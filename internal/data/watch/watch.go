@@ -8,7 +8,7 @@
 // [Watcher] is a bounded queue of messages, with a channel that wakes its reader:
 //
 //	var hub watch.Hub
-//	w, err := hub.Add(watch.Filter{Spans: []kv.Span{kv.Prefix("jobs/")}}, revision)
+//	w, err := hub.Add(watch.Filter{Spans: []record.Span{record.Prefix("jobs/")}}, revision)
 //	...
 //	defer w.Close()
 //	var batch [16]watch.Message
@@ -42,6 +42,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Default limits of a watcher's queue, see SetQueue.
@@ -55,7 +56,7 @@ const eventBytes = int64(unsafe.Sizeof(kv.Event{}))
 
 // Filter selects the events whose key is in any of its spans. An event that matches several of them is delivered once.
 type Filter struct {
-	Spans     []kv.Span
+	Spans     []record.Span
 	NoPuts    bool
 	NoDeletes bool
 }
@@ -69,7 +70,7 @@ func (f *Filter) Wants(e *kv.Event) bool {
 	if !e.Deleted && f.NoPuts {
 		return false
 	}
-	return slices.ContainsFunc(f.Spans, func(s kv.Span) bool { return s.Contains(e.Entry.Key) })
+	return slices.ContainsFunc(f.Spans, func(s record.Span) bool { return s.Contains(e.Entry.Key) })
 }
 
 // Message has the events of one revision that a watcher wants: at least one, sorted by key.

@@ -11,12 +11,13 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // event returns a put, or a delete if key has a leading minus.
 func event(revision int64, key string) kv.Event {
 	key, deleted := strings.CutPrefix(key, "-")
-	return kv.Event{Revision: revision, Deleted: deleted, Entry: kv.Entry{Key: key, ModRevision: revision}}
+	return kv.Event{Revision: revision, Deleted: deleted, Entry: record.Entry{Key: key, ModRevision: revision}}
 }
 
 func publish(h *Hub, revision int64, keys ...string) {
@@ -76,30 +77,30 @@ func TestFilter(t *testing.T) {
 		want   string
 	}{
 		{"empty filter", Filter{}, ""},
-		{"key", Filter{Spans: []kv.Span{kv.SingleKey("b")}}, "1:b 2:-b"},
-		{"same key twice", Filter{Spans: []kv.Span{kv.SingleKey("b"), kv.SingleKey("b")}}, "1:b 2:-b"},
-		{"two keys", Filter{Spans: []kv.Span{kv.SingleKey("c"), kv.SingleKey("a")}}, "1:a 3:a,c"},
-		{"key is a prefix of others", Filter{Spans: []kv.Span{kv.SingleKey("aa")}}, ""},
-		{"empty prefix", Filter{Spans: []kv.Span{kv.Prefix("")}}, "1:a,b 2:aab,-b 3:a,-ab,b/x,c"},
-		{"prefix", Filter{Spans: []kv.Span{kv.Prefix("a")}}, "1:a 2:aab 3:a,-ab"},
-		{"longer prefix", Filter{Spans: []kv.Span{kv.Prefix("aa")}}, "2:aab"},
-		{"prefix longer than all keys", Filter{Spans: []kv.Span{kv.Prefix("aaaaaaaa")}}, ""},
-		{"nested prefixes", Filter{Spans: []kv.Span{kv.Prefix("a"), kv.Prefix("aa"), kv.Prefix("aab")}}, "1:a 2:aab 3:a,-ab"},
-		{"keys and prefix", Filter{Spans: []kv.Span{kv.SingleKey("aab"), kv.SingleKey("c"), kv.Prefix("a")}}, "1:a 2:aab 3:a,-ab,c"},
-		{"span", Filter{Spans: []kv.Span{{Start: "ab", End: "c"}}}, "1:b 2:-b 3:-ab,b/x"},
-		{"span without end", Filter{Spans: []kv.Span{{Start: "b/"}}}, "3:b/x,c"},
-		{"empty span", Filter{Spans: []kv.Span{{Start: "b", End: "b"}}}, ""},
-		{"span with end before start", Filter{Spans: []kv.Span{{Start: "c", End: "a"}}}, ""},
-		{"span of one key", Filter{Spans: []kv.Span{kv.SingleKey("a")}}, "1:a 3:a"},
-		{"span of a prefix", Filter{Spans: []kv.Span{kv.Prefix("aa"), kv.Prefix("b")}}, "1:b 2:aab,-b 3:b/x"},
+		{"key", Filter{Spans: []record.Span{record.SingleKey("b")}}, "1:b 2:-b"},
+		{"same key twice", Filter{Spans: []record.Span{record.SingleKey("b"), record.SingleKey("b")}}, "1:b 2:-b"},
+		{"two keys", Filter{Spans: []record.Span{record.SingleKey("c"), record.SingleKey("a")}}, "1:a 3:a,c"},
+		{"key is a prefix of others", Filter{Spans: []record.Span{record.SingleKey("aa")}}, ""},
+		{"empty prefix", Filter{Spans: []record.Span{record.Prefix("")}}, "1:a,b 2:aab,-b 3:a,-ab,b/x,c"},
+		{"prefix", Filter{Spans: []record.Span{record.Prefix("a")}}, "1:a 2:aab 3:a,-ab"},
+		{"longer prefix", Filter{Spans: []record.Span{record.Prefix("aa")}}, "2:aab"},
+		{"prefix longer than all keys", Filter{Spans: []record.Span{record.Prefix("aaaaaaaa")}}, ""},
+		{"nested prefixes", Filter{Spans: []record.Span{record.Prefix("a"), record.Prefix("aa"), record.Prefix("aab")}}, "1:a 2:aab 3:a,-ab"},
+		{"keys and prefix", Filter{Spans: []record.Span{record.SingleKey("aab"), record.SingleKey("c"), record.Prefix("a")}}, "1:a 2:aab 3:a,-ab,c"},
+		{"span", Filter{Spans: []record.Span{{Start: "ab", End: "c"}}}, "1:b 2:-b 3:-ab,b/x"},
+		{"span without end", Filter{Spans: []record.Span{{Start: "b/"}}}, "3:b/x,c"},
+		{"empty span", Filter{Spans: []record.Span{{Start: "b", End: "b"}}}, ""},
+		{"span with end before start", Filter{Spans: []record.Span{{Start: "c", End: "a"}}}, ""},
+		{"span of one key", Filter{Spans: []record.Span{record.SingleKey("a")}}, "1:a 3:a"},
+		{"span of a prefix", Filter{Spans: []record.Span{record.Prefix("aa"), record.Prefix("b")}}, "1:b 2:aab,-b 3:b/x"},
 		{
-			"overlapping spans", Filter{Spans: []kv.Span{{Start: "a", End: "b"}, {Start: "ab", End: "b0"}}},
+			"overlapping spans", Filter{Spans: []record.Span{{Start: "a", End: "b"}, {Start: "ab", End: "b0"}}},
 			"1:a,b 2:aab,-b 3:a,-ab,b/x",
 		},
-		{"first and last event", Filter{Spans: []kv.Span{kv.SingleKey("a"), {Start: "c"}}}, "1:a 3:a,c"},
-		{"no puts", Filter{Spans: []kv.Span{kv.Prefix("")}, NoPuts: true}, "2:-b 3:-ab"},
-		{"no deletes", Filter{Spans: []kv.Span{kv.Prefix("")}, NoDeletes: true}, "1:a,b 2:aab 3:a,b/x,c"},
-		{"no puts, some messages empty", Filter{Spans: []kv.Span{kv.SingleKey("c"), kv.Prefix("a")}, NoPuts: true}, "3:-ab"},
+		{"first and last event", Filter{Spans: []record.Span{record.SingleKey("a"), {Start: "c"}}}, "1:a 3:a,c"},
+		{"no puts", Filter{Spans: []record.Span{record.Prefix("")}, NoPuts: true}, "2:-b 3:-ab"},
+		{"no deletes", Filter{Spans: []record.Span{record.Prefix("")}, NoDeletes: true}, "1:a,b 2:aab 3:a,b/x,c"},
+		{"no puts, some messages empty", Filter{Spans: []record.Span{record.SingleKey("c"), record.Prefix("a")}, NoPuts: true}, "3:-ab"},
 	}
 	for _, together := range []bool{false, true} {
 		h := &Hub{}
@@ -161,7 +162,7 @@ func checkEmpty(t tester, h *Hub) {
 
 func TestAfter(t *testing.T) {
 	h := &Hub{}
-	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
+	all := Filter{Spans: []record.Span{record.Prefix("")}}
 	w := add(t, h, all, 5) // the publisher has not reached this revision yet
 	publish(h, 4, "a")
 	publish(h, 5, "a")
@@ -185,7 +186,7 @@ func TestAfter(t *testing.T) {
 // A publisher can skip the revisions before the first watcher.
 func TestPublished(t *testing.T) {
 	h := &Hub{}
-	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
+	all := Filter{Spans: []record.Span{record.Prefix("")}}
 	want := func(published int64) {
 		t.Helper()
 		if h.Published() != published {
@@ -222,7 +223,7 @@ func TestPublished(t *testing.T) {
 // Delivered stays behind the messages in the queue, and advances with revisions that the watcher does not want.
 func TestDelivered(t *testing.T) {
 	h := &Hub{}
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0)
 	for r := int64(1); r <= 10; r++ {
 		publish(h, r, []string{"a", "b"}[r%2]) // even: a
 	}
@@ -245,7 +246,7 @@ func TestDelivered(t *testing.T) {
 
 func TestWake(t *testing.T) {
 	h := &Hub{}
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0)
 	awake := func() bool {
 		select {
 		case <-w.Wake():
@@ -265,7 +266,7 @@ func TestWake(t *testing.T) {
 	}
 	for name, end := range map[string]func(*Hub){"lost": (*Hub).Lost, "closed": (*Hub).Close} {
 		h = &Hub{}
-		w = add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 3)
+		w = add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 3)
 		if end(h); !awake() {
 			t.Errorf("%s: not woken", name)
 		}
@@ -281,7 +282,7 @@ func TestWake(t *testing.T) {
 func TestOnWake(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(1, 1<<20)
-	w, calls := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0), 0
+	w, calls := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0), 0
 	w.OnWake(func() { calls++ })
 	for i, want := range []int{1, 2, 3, 3} { // revision 1 is queued, 2 ends the watcher, and 3 does not reach it
 		if calls != want {
@@ -294,8 +295,8 @@ func TestOnWake(t *testing.T) {
 func TestFullQueueDrops(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(3, 1<<20)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
-	other := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a"), kv.SingleKey("b")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0)
+	other := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a"), record.SingleKey("b")}}, 0)
 	ended := 0
 	w.OnEnd(func() {
 		ended++
@@ -335,7 +336,7 @@ func TestFullQueueDrops(t *testing.T) {
 
 // Close removes a watcher from the hub last, so a publisher can still find it. The message must not stay in memory.
 func TestClosedWatcherQueuesNothing(t *testing.T) {
-	w := add(t, &Hub{}, Filter{Spans: []kv.Span{{}}}, 0)
+	w := add(t, &Hub{}, Filter{Spans: []record.Span{{}}}, 0)
 	w.Close()
 	if ok := w.enqueue(Message{Revision: 1}); !ok || len(w.mu.queue) > 0 {
 		t.Errorf("enqueue returned %v, and the queue has %d messages", ok, len(w.mu.queue))
@@ -350,7 +351,7 @@ func TestQueueCountsBytes(t *testing.T) {
 	}
 	h := &Hub{}
 	h.SetQueue(100, 10_000)
-	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
+	w := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 0)
 	h.Publish(1, large(1, 50_000)) // a single message may exceed the limit
 	if got, st := takeAll(w, 1); got != "1:a" || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
@@ -367,7 +368,7 @@ func TestQueueCountsBytes(t *testing.T) {
 }
 
 func TestLostAndClose(t *testing.T) {
-	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
+	all := Filter{Spans: []record.Span{record.Prefix("")}}
 	h := &Hub{}
 	h.SetLimit(2)
 	ended := 0
@@ -409,7 +410,7 @@ func TestLostAndClose(t *testing.T) {
 // A watcher that ends has received all events up to the revision after which it can resume, even if other watchers
 // return and the publisher continues while the remaining ones are being notified.
 func TestEndedWatchersSkipNothing(t *testing.T) {
-	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
+	all := Filter{Spans: []record.Span{record.Prefix("")}}
 	for name, end := range map[string]func(*Hub){"lost": (*Hub).Lost, "close": (*Hub).Close} {
 		h := &Hub{}
 		var watchers [3]*Watcher
@@ -435,8 +436,8 @@ func TestEndedWatchersSkipNothing(t *testing.T) {
 // memory.
 func TestEventsAreShared(t *testing.T) {
 	h := &Hub{}
-	a, b := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0), add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0)
-	one := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a1")}}, 0)
+	a, b := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
+	one := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a1")}}, 0)
 	events := []kv.Event{event(1, "a1"), event(1, "a2"), event(1, "b1"), event(1, "b2"), event(1, "b3")}
 	h.Publish(1, events)
 	take := func(w *Watcher) []kv.Event {
@@ -461,7 +462,7 @@ func TestPublishDoesNotAllocate(t *testing.T) {
 	h := &Hub{}
 	for i := range 100 {
 		add(t, h, Filter{
-			Spans: []kv.Span{kv.SingleKey(fmt.Sprint("k", i)), kv.Prefix(fmt.Sprint("p", i)), {Start: "s", End: "t"}},
+			Spans: []record.Span{record.SingleKey(fmt.Sprint("k", i)), record.Prefix(fmt.Sprint("p", i)), {Start: "s", End: "t"}},
 		}, 0)
 	}
 	events := []kv.Event{event(1, "other"), event(1, "pother")}
@@ -484,7 +485,7 @@ func TestConcurrent(t *testing.T) {
 			at := int64(0)
 			for at < last {
 				state.RLock()
-				w, err := h.Add(Filter{Spans: []kv.Span{kv.SingleKey("a"), kv.Prefix("a")}}, revision)
+				w, err := h.Add(Filter{Spans: []record.Span{record.SingleKey("a"), record.Prefix("a")}}, revision)
 				at = revision
 				state.RUnlock()
 				if err != nil {
@@ -526,7 +527,7 @@ func TestConcurrent(t *testing.T) {
 // send all ranges as spans.
 func TestSpansOfKeysAndPrefixesAreIndexed(t *testing.T) {
 	h := &Hub{}
-	add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a"), kv.Prefix("a"), kv.Prefix(""), {Start: "a", End: "c"}}}, 0)
+	add(t, h, Filter{Spans: []record.Span{record.SingleKey("a"), record.Prefix("a"), record.Prefix(""), {Start: "a", End: "c"}}}, 0)
 	for kind, want := range [termKinds]int{termKey: 1, termPrefix: 2, termSpan: 1} {
 		if got := len(h.mu.terms[kind]); got != want {
 			t.Errorf("%d terms of kind %d, want %d", got, kind, want)

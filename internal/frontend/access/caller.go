@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 const (
@@ -142,7 +143,7 @@ func (c *Caller) HasAllRights() bool { return c.Token == root || c.Token == ever
 
 // CheckRead rejects a client that may not read all keys in the spans. For a user, it also records the spans, so that
 // StillAllowed rechecks them.
-func (c *Caller) CheckRead(spans ...kv.Span) error {
+func (c *Caller) CheckRead(spans ...record.Span) error {
 	if !c.MayRead(spans...) {
 		return c.MissingRight(readKeys)
 	}
@@ -151,7 +152,7 @@ func (c *Caller) CheckRead(spans ...kv.Span) error {
 }
 
 // MayRead reports whether the client's current rights permit reading all keys in the spans.
-func (c *Caller) MayRead(spans ...kv.Span) bool {
+func (c *Caller) MayRead(spans ...record.Span) bool {
 	if !c.Token.User && allowsReading(c.Token, spans) {
 		return true
 	}
@@ -159,13 +160,13 @@ func (c *Caller) MayRead(spans ...kv.Span) bool {
 	return err == nil && allowsReading(now, spans)
 }
 
-func allowsReading(t *kv.Token, spans []kv.Span) bool {
-	return !slices.ContainsFunc(spans, func(s kv.Span) bool { return !t.Rights.Allows(s, false) })
+func allowsReading(t *kv.Token, spans []record.Span) bool {
+	return !slices.ContainsFunc(spans, func(s record.Span) bool { return !t.Rights.Allows(s, false) })
 }
 
 // ownsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
 func (c *Caller) ownsLease(l *kv.Lease) bool {
-	return c.HasAllRights() || l.By == c.Token.Principal || c.Token.Rights.Allows(kv.Span{}, true)
+	return c.HasAllRights() || l.By == c.Token.Principal || c.Token.Rights.Allows(record.Span{}, true)
 }
 
 // ReadLease returns those of a lease's keys that the client may read. For the lease of another client, it returns
@@ -173,7 +174,7 @@ func (c *Caller) ownsLease(l *kv.Lease) bool {
 func (c *Caller) ReadLease(l *kv.Lease, keys []string) ([]string, error) {
 	keys = c.Readable(keys)
 	readsAllKeys := len(keys) > 0 && len(keys) >= l.Keys
-	if !readsAllKeys && !c.ownsLease(l) && c.CheckRead(kv.Span{}) != nil {
+	if !readsAllKeys && !c.ownsLease(l) && c.CheckRead(record.Span{}) != nil {
 		return nil, c.LeaseNotFound()
 	}
 	return keys, nil
@@ -190,7 +191,7 @@ func (c *Caller) LeaseNotFound() error {
 
 // Readable removes the keys that the client may not read.
 func (c *Caller) Readable(keys []string) []string {
-	denied := func(key string) bool { return !c.Token.Rights.Allows(kv.SingleKey(key), false) }
+	denied := func(key string) bool { return !c.Token.Rights.Allows(record.SingleKey(key), false) }
 	return slices.DeleteFunc(keys, denied)
 }
 

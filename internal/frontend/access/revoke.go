@@ -7,6 +7,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Credentials can be revoked while a request is in progress: its token is deleted or expires, the secret of the token
@@ -21,11 +22,11 @@ const recheckInterval = 400 * time.Millisecond
 type usedRights struct {
 	right Right
 	mu    sync.Mutex
-	reads []kv.Span
+	reads []record.Span
 }
 
 // add records spans that the request reads, and returns all of them. u may be nil.
-func (u *usedRights) add(spans []kv.Span) (all []kv.Span) {
+func (u *usedRights) add(spans []record.Span) (all []record.Span) {
 	if u == nil {
 		return nil
 	}

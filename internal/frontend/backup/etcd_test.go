@@ -14,13 +14,14 @@ import (
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // etcdSnapshot returns a snapshot with a user, a key with a lease, and another key that comes first.
 func etcdSnapshot(t *testing.T) []byte {
 	t.Helper()
 	put := func(revision int64, key string, lease int64) *kv.Event {
-		e := kv.Entry{Key: key, Value: []byte("v"), Lease: lease, CreateRevision: revision, ModRevision: revision, Version: 1}
+		e := record.Entry{Key: key, Value: []byte("v"), Lease: lease, CreateRevision: revision, ModRevision: revision, Version: 1}
 		return &kv.Event{Revision: revision, Entry: e}
 	}
 	l := kv.NewLoader(0)

@@ -17,6 +17,7 @@ import (
 
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 func (n *testNode) changeAuth(t *testing.T, changes ...kv.AuthChange) {
@@ -140,8 +141,8 @@ func TestHashedPasswordIsRejected(t *testing.T) {
 }
 
 func TestPermissionsKeepTheirForm(t *testing.T) {
-	for keys, want := range map[[2]string]kv.Span{
-		{"a", ""}: kv.SingleKey("a"), {"a/", "a0"}: kv.Prefix("a/"), {"a", "c"}: {Start: "a", End: "c"},
+	for keys, want := range map[[2]string]record.Span{
+		{"a", ""}: record.SingleKey("a"), {"a/", "a0"}: record.Prefix("a/"), {"a", "c"}: {Start: "a", End: "c"},
 		{"a", "\x00"}: {Start: "a"}, {"\xff", "\x00"}: {Start: "\xff"}, {"\x00", "\x00"}: {},
 	} {
 		for kind := range authpb.Permission_READWRITE + 1 {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -127,7 +128,7 @@ func (n *twoAPIs) write() {
 			n.grant(id, pick[int64](r, 1, 60, 366*24*60*60, maxTTL))
 		}
 	case 1, 2:
-		_, err = n.etcd.Put(n.t.Context(), n.key(kv.MaxKeySize), n.value(maxRequest-kv.MaxKeySize-100),
+		_, err = n.etcd.Put(n.t.Context(), n.key(record.MaxKeySize), n.value(maxRequest-record.MaxKeySize-100),
 			clientv3.WithLease(clientv3.LeaseID(lease)))
 	case 3:
 		_, err = n.etcd.Delete(n.t.Context(), n.key(10))
@@ -167,7 +168,7 @@ type backedUp struct {
 // content returns the entries by key, and how many of them have a lease.
 func (n *twoAPIs) content() (entries map[string]backedUp, leased int) {
 	entries = map[string]backedUp{}
-	n.State.Ascend("", func(e kv.Entry) bool {
+	n.State.Ascend("", func(e record.Entry) bool {
 		l, ok := n.State.Lease(e.Lease)
 		if ok {
 			leased++

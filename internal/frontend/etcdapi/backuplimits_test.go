@@ -22,6 +22,7 @@ import (
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/fairshare"
@@ -86,14 +87,14 @@ func (f *filler) addUsers(largeRoles bool) {
 	user := f.text(0, kv.MaxName)
 	f.addUser(user)
 	f.addRole("many", 10)
-	f.addRole("long", kv.MaxKeySize)
+	f.addRole("long", record.MaxKeySize)
 	for i := range kv.MaxRoles {
 		role := f.text(i, kv.MaxName)
 		f.must(change(kv.AuthChange{Op: kv.AddRole, Role: role}))
 		f.must(change(kv.AuthChange{Op: kv.GrantRole, User: user, Role: role}))
 	}
 
-	for i := 0; largeRoles && f.addRole(fmt.Sprint("large", i), pick(f.rand, 1000, kv.MaxKeySize)); i++ {
+	for i := 0; largeRoles && f.addRole(fmt.Sprint("large", i), pick(f.rand, 1000, record.MaxKeySize)); i++ {
 		if i > 100 {
 			f.t.Fatal("the total size of the roles has no limit")
 		}
@@ -110,7 +111,7 @@ func (f *filler) addKeys() {
 	if f.try(kv.Command{Op: kv.OpPut, Key: "too large", Value: value}) {
 		f.t.Fatal("the size of a value has no limit")
 	}
-	f.must(kv.Command{Op: kv.OpPut, Key: strings.Repeat("\x00", kv.MaxKeySize), Value: value[1:]})
+	f.must(kv.Command{Op: kv.OpPut, Key: strings.Repeat("\x00", record.MaxKeySize), Value: value[1:]})
 	for i, id := range []int64{kv.MinLeaseID, -2, 1, kv.MaxSkippedLease, kv.MaxRevision, math.MaxInt64} {
 		f.must(kv.Command{Op: kv.OpGrant, Lease: id, TTL: kv.MaxTTL})
 		f.must(kv.Command{Op: kv.OpPut, Key: f.text(i, 10), Lease: id})
@@ -174,7 +175,7 @@ func throughSnapshot(t *testing.T, s *kv.State) *kv.State {
 	if err != nil {
 		t.Fatalf("%.500v", err)
 	}
-	s.Ascend("", func(e kv.Entry) bool {
+	s.Ascend("", func(e record.Entry) bool {
 		if got, _ := loaded.Get(e.Key); got.Lease != e.Lease {
 			t.Errorf("lease %d became %d", e.Lease, got.Lease)
 		}
@@ -186,7 +187,7 @@ func throughSnapshot(t *testing.T, s *kv.State) *kv.State {
 // describeState returns everything that both formats must keep.
 func describeState(s *kv.State) map[string]any {
 	all := map[string]any{"authentication": s.NeedsToken()}
-	s.Ascend("", func(e kv.Entry) bool {
+	s.Ascend("", func(e record.Entry) bool {
 		lease, _ := s.Lease(e.Lease)
 		all["key "+e.Key] = []any{string(e.Value), lease.TTL.Round(time.Hour)} // a backup has the remaining TTL
 		return true

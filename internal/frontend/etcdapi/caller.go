@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
@@ -100,7 +100,7 @@ func (s *Server) caller(ctx context.Context) (*frontend.Request, error) {
 }
 
 // reader is like caller, but also checks that the client may read a span.
-func (s *Server) reader(ctx context.Context, span kv.Span) (*frontend.Request, error) {
+func (s *Server) reader(ctx context.Context, span record.Span) (*frontend.Request, error) {
 	c, err := s.caller(ctx)
 	if err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 )
 
@@ -50,7 +50,7 @@ type candidate struct {
 }
 
 // candidatesFor returns the span that contains the keys of all candidates for a lock or an election.
-func candidatesFor(name []byte) kv.Span { return kv.Prefix(string(name) + "/") }
+func candidatesFor(name []byte) record.Span { return record.Prefix(string(name) + "/") }
 
 // run waits until the candidate wins, and returns the header of the read that confirmed the win. It fails if there are
 // too many waiters, if this member becomes unavailable, or if the caller's credentials are revoked.
@@ -208,7 +208,7 @@ func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) e
 	if err != nil {
 		return err
 	}
-	keys := []kv.Span{kv.SingleKey(string(c.key)), kv.SingleKey(string(ahead.Key))}
+	keys := []record.Span{record.SingleKey(string(c.key)), record.SingleKey(string(ahead.Key))}
 	watcher, _, _, err := c.s.node.Subscribe(watch.Filter{Spans: keys}, false)
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/poll"
 )
 
@@ -85,7 +86,7 @@ func TestCandidateKeyDeleted(t *testing.T) {
 	const ahead, own = "q/1", "q/2"
 	del := func(key string) kv.Command { return kv.Command{Op: kv.OpDelete, Key: key} }
 	txn := func(ops ...kv.TxnOp) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: ops}} }
-	opDel := func(key string) kv.TxnOp { return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(key)} }
+	opDel := func(key string) kv.TxnOp { return kv.TxnOp{Op: kv.OpDeleteRange, Span: record.SingleKey(key)} }
 	opPut := func(key string) kv.TxnOp { return kv.TxnOp{Op: kv.OpPut, Key: key, Lease: 2} }
 	type change func(*testing.T, *testNode)
 	apply := func(commands ...kv.Command) change {
@@ -124,7 +125,7 @@ func TestCandidateKeyDeleted(t *testing.T) {
 		{name: "lease expired", change: expire},
 		{name: "lease revoked", change: apply(kv.Command{Op: kv.OpRevoke, Lease: 2})},
 		{name: "deleted", change: apply(del(own))},
-		{name: "deleted by range", change: apply(kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix(own)})},
+		{name: "deleted by range", change: apply(kv.Command{Op: kv.OpDeleteRange, Span: record.Prefix(own)})},
 		{name: "deleted in a transaction", change: apply(txn(opDel(own)))},
 		{name: "unlocked", change: unlock},
 		{name: "resigned", change: resign},

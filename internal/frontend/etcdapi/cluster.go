@@ -16,6 +16,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 )
@@ -182,7 +183,7 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 
 // HashKV returns a hash of all keys and values at a revision, to compare members.
 func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	c, err := s.reader(ctx, kv.Span{})
+	c, err := s.reader(ctx, record.Span{})
 	if err != nil {
 		return nil, err
 	}
@@ -200,7 +201,7 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
 			sum := crc32.NewIEEE()
 			fmt.Fprint(sum, "keys ") // otherwise, an empty store would have the hash 0, which JSON omits
-			v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+			v.Ascend(record.Span{}, func(e record.Entry) bool {
 				fmt.Fprintf(sum, "%d %d %d %d %q ", e.ModRevision, e.CreateRevision, e.Version, e.Lease, e.Key)
 				_, _ = sum.Write(e.Value) // never fails
 				return ctx.Err() == nil

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // maxEncoded is the size in bytes at which an eventCache is emptied.
@@ -76,7 +77,7 @@ func encodedSize(e *kv.Event, prev bool) int {
 }
 
 // entrySize returns the size of a field that contains e as an mvccpb.KeyValue, if no zero values are omitted.
-func entrySize(e *kv.Entry) int {
+func entrySize(e *record.Entry) int {
 	numbers := numberSize(e.CreateRevision) + numberSize(e.ModRevision) + numberSize(e.Version) + numberSize(e.Lease)
 	return fieldSize(fieldSize(len(e.Key)) + fieldSize(len(e.Value)) + numbers)
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // All watches share an encoded event, unless only some of them get the previous entry.
@@ -14,8 +15,8 @@ func TestEventCache(t *testing.T) {
 	var c eventCache
 	event := func(revision int64, value string) *kv.Event {
 		return &kv.Event{
-			Revision: revision, Entry: kv.Entry{Key: "a", Value: []byte(value), ModRevision: revision},
-			Prev: kv.Entry{Key: "a", Value: []byte("old"), ModRevision: 1},
+			Revision: revision, Entry: record.Entry{Key: "a", Value: []byte(value), ModRevision: revision},
+			Prev: record.Entry{Key: "a", Value: []byte("old"), ModRevision: 1},
 		}
 	}
 	first := c.encode(event(2, "new"), false)
@@ -39,8 +40,8 @@ func TestEventCache(t *testing.T) {
 // The buffer for an event is large enough, and has hardly any padding.
 func TestEncodedSize(t *testing.T) {
 	const maxPadding = 20
-	small := kv.Entry{Key: "k", ModRevision: 1}
-	large := kv.Entry{
+	small := record.Entry{Key: "k", ModRevision: 1}
+	large := record.Entry{
 		Key:            strings.Repeat("k", 200),
 		Value:          make([]byte, 1<<21),
 		CreateRevision: math.MaxInt64,

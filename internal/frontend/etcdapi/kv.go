@@ -19,19 +19,20 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
 // spanOf converts etcd's range: without an end it is a single key, and the end "\0" stands for all keys from the first
 // one.
-func spanOf(key, end []byte) kv.Span {
+func spanOf(key, end []byte) record.Span {
 	switch {
 	case len(end) == 0:
-		return kv.SingleKey(string(key))
+		return record.SingleKey(string(key))
 	case string(end) == "\x00":
-		return kv.Span{Start: string(key)}
+		return record.Span{Start: string(key)}
 	}
-	return kv.Span{Start: string(key), End: string(end)}
+	return record.Span{Start: string(key), End: string(end)}
 }
 
 func checkRange(r *pb.RangeRequest) error {
@@ -66,7 +67,7 @@ func filters(r *pb.RangeRequest) bool {
 }
 
 // wanted reports whether an entry passes the request's filters. A maximum of zero means no limit.
-func wanted(r *pb.RangeRequest, e *kv.Entry) bool {
+func wanted(r *pb.RangeRequest, e *record.Entry) bool {
 	within := func(revision, least, most int64) bool {
 		return revision >= least && (most == 0 || revision <= most)
 	}
@@ -100,7 +101,7 @@ type sizeLimit struct {
 // selectEntries selects what the request asks for from the count entries of a span. Even if it has to sort them all, it
 // holds only about twice the request's limit or twice sortBatch, whichever is larger.
 func selectEntries(
-	r *pb.RangeRequest, count int, entries iter.Seq[kv.Entry], most sizeLimit,
+	r *pb.RangeRequest, count int, entries iter.Seq[record.Entry], most sizeLimit,
 ) (*pb.RangeResponse, error) {
 	resp := &pb.RangeResponse{Count: int64(count)}
 	if r.CountOnly {
@@ -209,7 +210,7 @@ func (s *Server) limitedRange(ctx context.Context, r *pb.RangeRequest, most size
 var errLarge = errors.New("too many keys to read while writers wait")
 
 // read answers a range. The header always has the current revision of the store, even if an older one is read.
-func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, most sizeLimit) (*pb.RangeResponse, error) {
+func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span record.Span, most sizeLimit) (*pb.RangeResponse, error) {
 	o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}
 	now := int64(0)
 	if o.Revision > 0 {
@@ -366,7 +367,7 @@ func checkPut(r *pb.PutRequest) error {
 		return rpctypes.ErrGRPCValueProvided
 	case r.IgnoreLease && r.Lease != 0:
 		return rpctypes.ErrGRPCLeaseProvided
-	case r.Lease != 0 && !kv.IsLeaseID(r.Lease):
+	case r.Lease != 0 && !record.IsLeaseID(r.Lease):
 		return rpctypes.ErrGRPCLeaseNotFound
 	}
 	return nil

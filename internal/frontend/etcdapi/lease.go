@@ -15,6 +15,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -48,7 +49,7 @@ func (s *Server) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.L
 
 // LeaseRevoke revokes a lease and deletes its keys.
 func (s *Server) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	if !kv.IsLeaseID(r.ID) {
+	if !record.IsLeaseID(r.ID) {
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
 	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpRevoke, Lease: r.ID})
@@ -165,7 +166,7 @@ func (s *Server) renewAs(ctx context.Context, signed *kv.Command, ids []int64) [
 		r := &all[i]
 		r.Command = new(*signed)
 		r.Command.Lease = id
-		if !kv.IsLeaseID(id) {
+		if !record.IsLeaseID(id) {
 			r.Result.Refused = kv.RefusedNoLease
 		} else {
 			valid = append(valid, r)
@@ -227,7 +228,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 // allKeys returns the keys of a lease that has more than replica.MaxLeaseKeys.
 func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err error) {
 	err = s.node.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
-		v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+		v.Ascend(record.Span{}, func(e record.Entry) bool {
 			if e.Lease == lease {
 				keys = append(keys, e.Key)
 			}
@@ -244,7 +245,7 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 	if err != nil {
 		return nil, err
 	}
-	denied := c.CheckRead(kv.Span{})
+	denied := c.CheckRead(record.Span{})
 	if denied != nil && !c.Token.User {
 		return nil, denied
 	}

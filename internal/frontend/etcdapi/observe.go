@@ -9,7 +9,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 )
 
@@ -26,12 +26,12 @@ func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderR
 }
 
 // oldestKey reads the key that was created first, if the client has the right to read all candidates.
-func (s *Server) oldestKey(ctx context.Context, candidates kv.Span) (*pb.RangeResponse, error) {
+func (s *Server) oldestKey(ctx context.Context, candidates record.Span) (*pb.RangeResponse, error) {
 	return s.Range(ctx, firstByCreation(candidates, pb.RangeRequest_ASCEND))
 }
 
 // firstByCreation returns a request for the first key when the candidates are sorted by create revision.
-func firstByCreation(candidates kv.Span, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
+func firstByCreation(candidates record.Span, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
 	return &pb.RangeRequest{
 		Key:        []byte(candidates.Start),
 		RangeEnd:   []byte(candidates.End),
@@ -74,8 +74,8 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 
 // observeLeader sends the values of the current leader, or of the next one if there is none. The leader is the oldest
 // key in candidates. observeLeader returns nil when that key is deleted, when changes are missed, or when ctx is done.
-func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out func(*epb.LeaderResponse) error) error {
-	watcher, _, _, err := s.node.Subscribe(watch.Filter{Spans: []kv.Span{candidates}}, false)
+func (s *Server) observeLeader(ctx context.Context, candidates record.Span, out func(*epb.LeaderResponse) error) error {
+	watcher, _, _, err := s.node.Subscribe(watch.Filter{Spans: []record.Span{candidates}}, false)
 	if err != nil {
 		return err
 	}

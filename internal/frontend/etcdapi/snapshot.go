@@ -11,6 +11,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -19,7 +20,7 @@ import (
 // time.
 func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServer) error {
 	ctx := out.Context()
-	c, err := s.reader(ctx, kv.Span{})
+	c, err := s.reader(ctx, record.Span{})
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // A transaction, with all nested ones, becomes a single command. An operation that also returns the previous entries
@@ -69,7 +70,7 @@ func checkTxn(r *pb.TxnRequest, most, depth int, totalLeft *int) error {
 // keySet contains the keys that a group of operations writes and deletes.
 type keySet struct {
 	puts    map[string]bool
-	deletes []kv.Span
+	deletes []record.Span
 }
 
 // touchedBy returns the keys of a branch, or an error if etcd would report a duplicate key. etcd rejects a put of a key
@@ -86,7 +87,7 @@ func touchedBy(ops []*pb.RequestOp) (all keySet, err error) {
 			t.puts = map[string]bool{string(o.RequestPut.Key): true}
 		case *pb.RequestOp_RequestDeleteRange:
 			if span := spanOf(o.RequestDeleteRange.Key, o.RequestDeleteRange.RangeEnd); span.End != "" {
-				t.deletes = []kv.Span{span}
+				t.deletes = []record.Span{span}
 			}
 		case *pb.RequestOp_RequestTxn: // only one of its branches will run
 			if t, err = touchedBy(o.RequestTxn.Success); err != nil {
@@ -131,7 +132,7 @@ func (t *keySet) add(other keySet) {
 // overlaps reports whether t writes or deletes a key that other writes.
 func (t *keySet) overlaps(other keySet) bool {
 	for key := range other.puts {
-		if t.puts[key] || slices.ContainsFunc(t.deletes, func(s kv.Span) bool { return s.Contains(key) }) {
+		if t.puts[key] || slices.ContainsFunc(t.deletes, func(s record.Span) bool { return s.Contains(key) }) {
 			return true
 		}
 	}
@@ -258,7 +259,7 @@ func (w *txnWriter) ops(requests []*pb.RequestOp) (ops []kv.TxnOp) {
 		case *pb.RequestOp_RequestPut:
 			r := o.RequestPut
 			if r.PrevKv {
-				ops = append(ops, kv.TxnOp{Op: kv.OpGet, Span: kv.SingleKey(string(r.Key))})
+				ops = append(ops, kv.TxnOp{Op: kv.OpGet, Span: record.SingleKey(string(r.Key))})
 			}
 			ops = append(ops, kv.TxnOp{
 				Op:        kv.OpPut,

@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 )
@@ -184,7 +185,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		fragment: r.Fragment,
 		progress: r.ProgressNotify,
 	}
-	w.filter.Spans = []kv.Span{span}
+	w.filter.Spans = []record.Span{span}
 	w.filter.NoPuts = slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT)
 	w.filter.NoDeletes = slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE)
 

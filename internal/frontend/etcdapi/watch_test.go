@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -385,7 +386,7 @@ func BenchmarkReplay(b *testing.B) {
 	}
 	ws := &watchStream{s: n.server, out: encodingStream{}}
 	for b.Loop() {
-		w := &oneWatch{prev: true, filter: watch.Filter{Spans: []kv.Span{{}}}}
+		w := &oneWatch{prev: true, filter: watch.Filter{Spans: []record.Span{{}}}}
 		w.cursor = watch.NewCursor(w.filter, 2, changes+1)
 		for !w.cursor.Following() {
 			ws.replay(w)

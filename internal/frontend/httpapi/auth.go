@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend/access"
 )
 
@@ -55,14 +55,14 @@ func (c *Call) authorize() error {
 }
 
 // reads returns the keys about which the response contains information.
-func (c *Call) reads() []kv.Span {
+func (c *Call) reads() []record.Span {
 	switch {
 	case strings.HasSuffix(c.route.path, "{key}"):
 		key, err := c.key()
 		if err != nil {
 			return nil // the request fails with the same error
 		}
-		return []kv.Span{kv.SingleKey(key)}
+		return []record.Span{record.SingleKey(key)}
 	case c.route.takes&optMatch != 0:
 		return nil // the handler checks this, also for POST
 	case c.route.takes&optWatchKey != 0:
@@ -70,7 +70,7 @@ func (c *Call) reads() []kv.Span {
 	case c.route.path == "/v1/leases/{id}":
 		return nil // its keys are checked when they are known
 	}
-	return []kv.Span{c.opt.span} // all keys, for the lists of leases and backups
+	return []record.Span{c.opt.span} // all keys, for the lists of leases and backups
 }
 
 // isSingleStep reports whether the request reads or changes one key without a long poll. Such a request ends at its

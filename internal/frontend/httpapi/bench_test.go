@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -22,14 +23,14 @@ import (
 // benchBackend does nothing, so that only this package is measured.
 type benchBackend struct {
 	*referenceBackend
-	entry kv.Entry
+	entry record.Entry
 }
 
 func (b *benchBackend) Propose(context.Context, *kv.Command) (kv.Result, error) {
-	return kv.Result{Revision: 123456, Entry: kv.Entry{ModRevision: 123456}}, nil
+	return kv.Result{Revision: 123456, Entry: record.Entry{ModRevision: 123456}}, nil
 }
 
-func (b *benchBackend) Get(context.Context, string, frontend.ReadOptions) (kv.Entry, int64, error) {
+func (b *benchBackend) Get(context.Context, string, frontend.ReadOptions) (record.Entry, int64, error) {
 	return b.entry, 123456, nil
 }
 
@@ -49,7 +50,7 @@ func benchHandlers() map[string]http.Handler {
 	reg := prometheus.NewRegistry()
 	b := &benchBackend{
 		referenceBackend: newFaultyReference(&fakeBackend{}),
-		entry:            kv.Entry{Value: value, CreateRevision: 1234, ModRevision: 123456, Version: 12},
+		entry:            record.Entry{Value: value, CreateRevision: 1234, ModRevision: 123456, Version: 12},
 	}
 	who := anybody(b)
 	return map[string]http.Handler{

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 func testCursors() []listCursor {
@@ -63,9 +64,9 @@ func TestCursorRules(t *testing.T) {
 
 func TestWalkHash(t *testing.T) {
 	queries := []kv.Query{
-		{}, {Span: kv.Span{Start: "a"}}, {Span: kv.Span{End: "a"}}, {Prefix: "a"}, {Delimiter: "a"}, {Reverse: true},
+		{}, {Span: record.Span{Start: "a"}}, {Span: record.Span{End: "a"}}, {Prefix: "a"}, {Delimiter: "a"}, {Reverse: true},
 		{KeysOnly: true},
-		{Span: kv.Span{Start: "ab", End: "c"}}, {Span: kv.Span{Start: "a", End: "bc"}}, {Reverse: true, KeysOnly: true},
+		{Span: record.Span{Start: "ab", End: "c"}}, {Span: record.Span{Start: "a", End: "bc"}}, {Reverse: true, KeysOnly: true},
 	}
 	seen := map[[8]byte]int{}
 	for i := range queries {

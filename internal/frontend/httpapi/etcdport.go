@@ -10,6 +10,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // A member that was started with etcd's flags has no client port, so the commands reach /v1 on the etcd port. Its
@@ -121,14 +122,14 @@ func (c *Call) checkEtcdPortRights() error {
 // checkPutsAreReadable rejects a command that puts a key that the client may not read. The result of a put shows
 // whether the key existed, and its version, which etcd's Put does not reveal to a user with a write-only permission.
 func (c *Call) checkPutsAreReadable(command *kv.Command) error {
-	var keys []kv.Span
+	var keys []record.Span
 	switch command.Op {
 	case kv.OpPut:
-		keys = append(keys, kv.SingleKey(command.Key))
+		keys = append(keys, record.SingleKey(command.Key))
 	case kv.OpTxn: // the HTTP API has no nested transactions
 		for _, op := range slices.Concat(command.Txn.Then, command.Txn.Else) {
 			if op.Op == kv.OpPut {
-				keys = append(keys, kv.SingleKey(op.Key))
+				keys = append(keys, record.SingleKey(op.Key))
 			}
 		}
 	}

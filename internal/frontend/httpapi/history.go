@@ -11,6 +11,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 )
 
@@ -164,7 +165,7 @@ func (c *Call) changeLog(h kv.History, keys undo.Selection) (*undo.Log, error) {
 }
 
 // contains reports whether a key is in one of the spans, which are ascending and disjoint.
-func contains(spans []kv.Span, key string) bool {
+func contains(spans []record.Span, key string) bool {
 	next := sort.Search(len(spans), func(i int) bool { return spans[i].Start > key })
 	return next > 0 && spans[next-1].Contains(key)
 }

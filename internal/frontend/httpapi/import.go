@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 )
@@ -363,7 +364,7 @@ func entrySize(e *backupfile.Line) int { return len(e.Key) + len(e.Value) }
 // importOp returns the operation that applies an entry or a delete.
 func importOp(e *backupfile.Line, create bool) kv.TxnOp {
 	if e.Delete {
-		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(e.Key)}
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: record.SingleKey(e.Key)}
 	}
 	return kv.TxnOp{
 		Op:         kv.OpPut,

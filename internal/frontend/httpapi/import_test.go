@@ -18,6 +18,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -26,7 +27,7 @@ func contents(b *referenceBackend) string {
 	b.RLock()
 	defer b.RUnlock()
 	var rows []string
-	b.State.Ascend("", func(e kv.Entry) bool {
+	b.State.Ascend("", func(e record.Entry) bool {
 		row := fmt.Sprintf("%q=%q", e.Key, short(e.Value))
 		if e.Version != 1 {
 			row += fmt.Sprintf(".%d", e.Version)

@@ -13,6 +13,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -24,7 +25,7 @@ func (c *Call) getKey() error {
 	if c.opt.has(optHistory) {
 		return c.keyHistory(key)
 	}
-	e, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (kv.Entry, int64, error) {
+	e, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (record.Entry, int64, error) {
 		return c.api.backend.Get(ctx, key, o)
 	})
 	if err != nil {
@@ -46,10 +47,10 @@ func (c *Call) ParseGet() (string, error) {
 }
 
 // Getter reads the key of a request, as frontend.Store.Get does.
-type Getter func(ctx context.Context, o frontend.ReadOptions) (e kv.Entry, revision int64, err error)
+type Getter func(ctx context.Context, o frontend.ReadOptions) (e record.Entry, revision int64, err error)
 
 // Lookup calls get within the limits, with the options of the request. A long poll calls it until the key has changed.
-func (c *Call) Lookup(key string, get Getter) (e kv.Entry, revision int64, err error) {
+func (c *Call) Lookup(key string, get Getter) (e record.Entry, revision int64, err error) {
 	if c.opt.has(optPreferWait) {
 		e, revision, err = c.longPoll(get, key)
 	} else {
@@ -64,7 +65,7 @@ func (c *Call) Lookup(key string, get Getter) (e kv.Entry, revision int64, err e
 	return e, revision, err
 }
 
-func (c *Call) lookupOnce(get Getter) (e kv.Entry, revision int64, err error) {
+func (c *Call) lookupOnce(get Getter) (e record.Entry, revision int64, err error) {
 	err = c.req.Read(func(ctx context.Context) (err error) {
 		e, revision, err = get(ctx, c.read)
 		return err
@@ -74,7 +75,7 @@ func (c *Call) lookupOnce(get Getter) (e kv.Entry, revision int64, err error) {
 
 // WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client already
 // has it. It returns errs.Overloaded if there is no memory for a large response.
-func (c *Call) WriteEntry(status int, e *kv.Entry, revision int64) error {
+func (c *Call) WriteEntry(status int, e *record.Entry, revision int64) error {
 	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.check, e.ModRevision) {
 		setRevisions(c.w.Header(), e.ModRevision, revision)
 		c.WriteHeader(http.StatusNotModified)
@@ -305,7 +306,7 @@ func setExpires(h http.Header, ms int64) {
 }
 
 // writeJSONEntry sends a large value in pieces, because its JSON can be six times as long.
-func (c *Call) writeJSONEntry(status int, e *kv.Entry) {
+func (c *Call) writeJSONEntry(status int, e *record.Entry) {
 	p := c.startPieces(headerJSON)
 	p.status = status
 	p.entry(new(kvjson.Entry(e)))

@@ -16,6 +16,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -182,7 +183,7 @@ func TestRejectedCommands(t *testing.T) {
 		kv.RefusedQuota:          "507 quota_exceeded",
 		200:                      "500 internal",
 	} {
-		f := &fakeBackend{result: &kv.Result{Refused: refused, Revision: 9, Entry: kv.Entry{ModRevision: 7},
+		f := &fakeBackend{result: &kv.Result{Refused: refused, Revision: 9, Entry: record.Entry{ModRevision: 7},
 			Window: 90500 * time.Millisecond}}
 		a := rawhttp.Exchange(t, serveTest(t, newTestAPI(f, testLimits())), "PUT", "/v1/kv/k",
 			"Accept: application/json\r\nIdempotency-Key: a\r\n", "v")

@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -184,7 +185,7 @@ func (c *Call) writePage(page *kv.Page, next string) {
 // deleteRange deletes the keys of a span at one revision. Deleting all keys requires all=true, because a script with an
 // empty variable sends prefix= too.
 func (c *Call) deleteRange() error {
-	everything := c.opt.span == (kv.Span{})
+	everything := c.opt.span == (record.Span{})
 	switch {
 	case everything && !c.opt.isOn(optAll):
 		return &errs.Error{
@@ -208,7 +209,7 @@ func (c *Call) deleteRange() error {
 // memory only for the largest event.
 func (c *Call) keyHistory(key string) error {
 	var h kv.History
-	var only kv.Entry // the current version, if the key has not changed since the oldest event
+	var only record.Entry // the current version, if the key has not changed since the oldest event
 	err := c.req.Read(func(ctx context.Context) (err error) {
 		if h, err = c.api.backend.History(ctx, c.read); err != nil {
 			return err
@@ -250,7 +251,7 @@ func (c *Call) startHistory(h kv.History) *pieces {
 
 // versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also provides
 // the version that preceded it. oldest is the only version if the key has no events, and otherwise zero.
-func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error) {
+func (p *pieces) versions(h kv.History, key string, oldest record.Entry) (err error) {
 	c := p.c
 	sent := 0
 	add := func(e api.Entry, held int) bool {

@@ -20,6 +20,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -297,9 +298,9 @@ func TestLinkQuery(t *testing.T) {
 
 // naiveList returns what a walk over m must return: keys, and common prefixes with a star, in order.
 func naiveList(m map[string]string, o url.Values) (rows []string, count int) {
-	span := kv.Span{Start: o.Get("start"), End: o.Get("end")}
+	span := record.Span{Start: o.Get("start"), End: o.Get("end")}
 	if o.Has("prefix") {
-		span = kv.Prefix(o.Get("prefix"))
+		span = record.Prefix(o.Get("prefix"))
 	}
 	last := ""
 	for _, k := range slices.Sorted(maps.Keys(m)) {

@@ -21,6 +21,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -172,7 +173,7 @@ func stateOf(b *referenceBackend) map[string]string {
 	b.RLock()
 	defer b.RUnlock()
 	m := map[string]string{}
-	b.State.Ascend("", func(e kv.Entry) bool {
+	b.State.Ascend("", func(e record.Entry) bool {
 		m[e.Key] = string(e.Value)
 		return true
 	})

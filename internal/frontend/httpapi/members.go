@@ -9,7 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -134,7 +134,7 @@ func (c *Call) checkNoKey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if c.req.CheckRead(kv.SingleKey(key)) != nil {
+	if c.req.CheckRead(record.SingleKey(key)) != nil {
 		return nil
 	}
 

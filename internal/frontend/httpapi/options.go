@@ -13,6 +13,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 )
 
@@ -84,7 +85,7 @@ type callOptions struct {
 	history   int           // number of versions, newest first
 	ttl       time.Duration // between kvjson.MinTTL and kvjson.MaxTTL
 	lease     int64
-	span      kv.Span // from prefix=, or from start= and end=; all keys if none is given
+	span      record.Span // from prefix=, or from start= and end=; all keys if none is given
 	prefix    string
 	limit     int
 	after     string // a cursor, still encoded
@@ -308,7 +309,7 @@ var queryOptions = map[string]queryOption{
 	"prefix": {optPrefix | optWatchPrefix, wantKey + ", and not empty in an undo", func(c *Call, v string) bool {
 		c.opt.prefix = v
 		c.opt.watchPrefixes = append(c.opt.watchPrefixes, v)
-		c.opt.span = kv.Prefix(v)
+		c.opt.span = record.Prefix(v)
 		// An undo must not select all keys because a script has an empty variable.
 		if c.route.isUndo() && v == "" {
 			return false

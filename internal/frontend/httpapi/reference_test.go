@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -61,15 +62,15 @@ func (b *referenceBackend) Propose(ctx context.Context, c *kv.Command) (kv.Resul
 	return b.Store.Propose(ctx, c)
 }
 
-func (b *referenceBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
+func (b *referenceBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (record.Entry, int64, error) {
 	b.fake.note("get %q%v", key, readText(o))
 	if b.fake.onGet != nil {
 		if err := b.fake.onGet(ctx); err != nil {
-			return kv.Entry{}, 0, err
+			return record.Entry{}, 0, err
 		}
 	}
 	if b.fake.err != nil {
-		return kv.Entry{}, 0, b.fake.err
+		return record.Entry{}, 0, b.fake.err
 	}
 	return b.Store.Get(ctx, key, o)
 }

@@ -8,6 +8,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -88,7 +89,7 @@ func pageBytes(p *kv.Page) int64 {
 	return n
 }
 
-func entriesBytes(items []kv.Entry) (n int64) {
+func entriesBytes(items []record.Entry) (n int64) {
 	for i := range items {
 		n += int64(len(items[i].Key)+len(items[i].Value)) + listedBytes
 	}
@@ -163,7 +164,7 @@ func (c *Call) setRevision(revision int64) {
 func setRevisions(h http.Header, mod, store int64) { setNumbers(h, entryNumbers, mod, store) }
 
 // writeValue sends the value. For HEAD, net/http omits it.
-func (c *Call) writeValue(status int, e *kv.Entry, revision int64) {
+func (c *Call) writeValue(status int, e *record.Entry, revision int64) {
 	h := c.w.Header()
 	setNumbers(h, entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version, int64(len(e.Value)))
 	setExpires(h, e.Expires)

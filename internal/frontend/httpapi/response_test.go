@@ -16,6 +16,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 )
 
 // hookedWriter calls write before each write, and abort when a handler sets a deadline.
@@ -161,7 +162,7 @@ func (w *pieceWriter) FlushError() error {
 func TestLargeResponsesAreWrittenInParts(t *testing.T) {
 	for _, unit := range []string{"\x00", "x", "\xff", "\"", "ü", "日本", "a\nb"} {
 		h, b := newReferenceAPI(t, testLimits())
-		e := kv.Entry{Key: "k", Value: []byte(strings.Repeat(unit, (1<<18)/len(unit))), CreateRevision: 1, ModRevision: 1, Version: 1}
+		e := record.Entry{Key: "k", Value: []byte(strings.Repeat(unit, (1<<18)/len(unit))), CreateRevision: 1, ModRevision: 1, Version: 1}
 		b.do(put("k", string(e.Value)))
 		entry := kvjson.Entry(&e)
 		for _, row := range []struct{ method, target, accept, body string }{

@@ -14,6 +14,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -66,7 +67,7 @@ func TestRestore(t *testing.T) {
 				t.Errorf("%s: lease %+v, %v left", query, l, got)
 			}
 		}
-		ref.State.Ascend("", func(e kv.Entry) bool {
+		ref.State.Ascend("", func(e record.Entry) bool {
 			if e.Key != "x" && e.ModRevision <= 90+kv.SpareRevisions {
 				t.Errorf("%s: clients may have seen revision %d, which %s has now", query, e.ModRevision, e.Key)
 			}
@@ -184,8 +185,8 @@ func TestVerifyBackup(t *testing.T) {
 		a + end(2, 9):     "says 2 items, but there are 1",
 		a + end(1, 9) + b: "line 3: unexpected line",
 		a + "hello\n":     "line 2: invalid character 'h'",
-		a + `{"key":"b","valuf":"1"}` + "\n" + end(2, 9):                                "line 2: valuf: unknown field",
-		a + `{"key":"` + strings.Repeat("k", kv.MaxKeySize+1) + `","value":"1"}` + "\n": "the limit is 65535",
+		a + `{"key":"b","valuf":"1"}` + "\n" + end(2, 9):                                    "line 2: valuf: unknown field",
+		a + `{"key":"` + strings.Repeat("k", record.MaxKeySize+1) + `","value":"1"}` + "\n": "the limit is 65535",
 		// No store can reach a higher revision.
 		end(0, kv.MaxStoredRevision):   "",
 		end(0, kv.MaxStoredRevision+1): "must not exceed",

@@ -11,6 +11,7 @@ import (
 	"pontoon/internal/base/strictjson"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
@@ -153,7 +154,7 @@ func (r *txnReader) compare() (kv.Compare, error) {
 		case "prefix", "prefix_b64":
 			var prefix string
 			prefix, err = r.Bound(name == "prefix_b64", r.limits.MaxKeyBytes)
-			c.Span = kv.Prefix(prefix)
+			c.Span = record.Prefix(prefix)
 		case "op":
 			c.Op, err = r.operator()
 		case "mod_revision":
@@ -324,17 +325,17 @@ func (r *txnReader) spanOp(kind kv.Op, fields strictjson.Fields) (kv.TxnOp, erro
 
 	switch {
 	case seen.Count("key", "key_b64") > 0:
-		op.Span = kv.SingleKey(key)
+		op.Span = record.SingleKey(key)
 	case seen.Count("prefix", "prefix_b64") > 0:
-		op.Span = kv.Prefix(prefix)
+		op.Span = record.Prefix(prefix)
 	default:
-		op.Span = kv.Span{Start: start, End: end}
+		op.Span = record.Span{Start: start, End: end}
 	}
 	return op, r.checkSpan(seen, op.Span, all)
 }
 
 // checkSpan checks that the keys are specified in exactly one way, and that all keys are selected only with "all":true.
-func (r *txnReader) checkSpan(seen strictjson.Seen, span kv.Span, all bool) error {
+func (r *txnReader) checkSpan(seen strictjson.Seen, span record.Span, all bool) error {
 	forms := seen.Count("key", "key_b64") + seen.Count("prefix", "prefix_b64")
 	starts := seen.Count("start", "start_b64")
 	ends := seen.Count("end", "end_b64")
@@ -342,7 +343,7 @@ func (r *txnReader) checkSpan(seen strictjson.Seen, span kv.Span, all bool) erro
 		forms++
 	}
 
-	everything := span == kv.Span{}
+	everything := span == record.Span{}
 	switch {
 	case forms > 1 || starts > 1 || ends > 1:
 		return r.Invalid("expected exactly one of key, prefix, or start and end")

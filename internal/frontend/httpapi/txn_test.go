@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -276,15 +277,15 @@ func TestTxnReservesResult(t *testing.T) {
 
 // The response matches the type in package api, whatever bytes it contains.
 func TestTxnResultRoundTrip(t *testing.T) {
-	put := kv.Entry{Key: "k\xff", CreateRevision: 1, ModRevision: 7, Version: 3, Lease: 9, Expires: 1_700_000_000_123,
+	put := record.Entry{Key: "k\xff", CreateRevision: 1, ModRevision: 7, Version: 3, Lease: 9, Expires: 1_700_000_000_123,
 		Value: []byte("not shown")}
 	res := kv.Result{Revision: 7, Txn: &kv.TxnResult{Ops: []kv.OpResult{
 		{Op: kv.OpPut, Entry: put}, {Op: kv.OpDeleteRange, Deleted: 2},
 		{
 			Op: kv.OpGet, Count: 5,
-			Items: []kv.Entry{{Key: "a\"\x00", Value: []byte("\xfe"), ModRevision: 4}, {Key: "b", ModRevision: 5}},
+			Items: []record.Entry{{Key: "a\"\x00", Value: []byte("\xfe"), ModRevision: 4}, {Key: "b", ModRevision: 5}},
 		},
-		{Op: kv.OpGet, Count: 1, Items: []kv.Entry{{Key: "b", ModRevision: 5}}},
+		{Op: kv.OpGet, Count: 1, Items: []record.Entry{{Key: "b", ModRevision: 5}}},
 	}}}
 	txn := &kv.Txn{Else: []kv.TxnOp{{Op: kv.OpPut}, {Op: kv.OpDeleteRange}, {Op: kv.OpGet}, {Op: kv.OpGet, KeysOnly: true}}}
 	var got api.TxnResult

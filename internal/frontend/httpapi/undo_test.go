@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend/fairshare"
 )
 
@@ -29,7 +30,7 @@ func newMistake(t *testing.T) (string, *referenceBackend) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(at(0, put("a/gone", "1")), at(0, put("a/changed", "1")), at(1, put("a/same", "1")), at(1, put("b", "1")),
 		at(2, kv.Command{Op: kv.OpPut, Key: "a/lock", TTL: time.Hour}),
-		at(10, kv.Command{Op: kv.OpDeleteRange, Span: kv.Span{Start: "a/g"}}),
+		at(10, kv.Command{Op: kv.OpDeleteRange, Span: record.Span{Start: "a/g"}}),
 		at(11, put("a/changed", "2")), at(11, put("a/same", "1")), at(12, put("a/new", "2")))
 	return serveTest(t, h), b
 }
@@ -155,7 +156,7 @@ func TestUndo(t *testing.T) {
 }
 
 func deletePrefix(prefix string) kv.Command {
-	return kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix(prefix)}
+	return kv.Command{Op: kv.OpDeleteRange, Span: record.Prefix(prefix)}
 }
 
 // A compaction through etcd's API does not limit undo.
@@ -350,7 +351,7 @@ func TestUndoNeedsLittleMemory(t *testing.T) {
 	l.DefaultTimeout = time.Minute // the reference backend is slow with a value of this size
 	h, b := newReferenceAPI(t, l)
 	fillMany(b, 5_000)
-	longKey := strings.Repeat("l", kv.MaxKeySize)
+	longKey := strings.Repeat("l", record.MaxKeySize)
 	b.do(put(longKey, strings.Repeat("v", 5<<20)), deletePrefix(""))
 
 	var done api.Imported

@@ -18,6 +18,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend"
 )
@@ -335,7 +336,7 @@ func (u *undoCall) findBackup(h kv.History, suitable func(api.Backup) bool, want
 
 // mayListBackups reports whether errors may name a backup. Its name contains the total number of keys (see
 // listBackups).
-func (u *undoCall) mayListBackups() bool { return u.c.req.MayRead(kv.Span{}) }
+func (u *undoCall) mayListBackups() bool { return u.c.req.MayRead(record.Span{}) }
 
 func (u *undoCall) skipUnauthenticated(b api.Backup, err error) {
 	u.c.api.log.Warn("undo skipped a backup that is not authenticated", zap.String("file", b.Name), zap.Error(err))
@@ -432,7 +433,7 @@ func (u *undoCall) bodyLimits() backupfile.Limits {
 	limits := backupfile.StoredLimits
 	member := &u.c.api.limits
 	switch {
-	case u.c.req.Token.Rights.Allows(kv.Span{}, true):
+	case u.c.req.Token.Rights.Allows(record.Span{}, true):
 	case member.ServesEtcd:
 		limits.ValueBytes = max(member.MaxValueBytes, int64(member.MaxEtcdRequest()))
 	default:
@@ -451,7 +452,7 @@ func (u *undoCall) visitIfSelected(l *backupfile.Line, visit func(*undo.Version)
 	if l.Key == "" || !u.keys.Has(l.Key) {
 		return nil
 	}
-	if key := kv.SingleKey(l.Key); !u.c.req.MayRead(key) { // unlike CheckRead, it does not remember each key
+	if key := record.SingleKey(l.Key); !u.c.req.MayRead(key) { // unlike CheckRead, it does not remember each key
 		if err := u.c.req.CheckRead(key); err != nil {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -126,7 +127,7 @@ func (c *Call) checkWatch() error {
 
 func (c *Call) watchFilter() watch.Filter {
 	o := &c.opt
-	f := watch.Filter{Spans: []kv.Span{o.span}, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
+	f := watch.Filter{Spans: []record.Span{o.span}, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
 	if o.has(optWatchKey | optWatchPrefix) {
 		f.Spans = undo.Select(o.watchKeys, o.watchPrefixes, nil).Spans()
 	}
@@ -232,7 +233,7 @@ func (s *watchStream) startNow() error {
 func (s *watchStream) sendInitial(view *kv.View) error {
 	list := initialList{view: view}
 	if !s.filter.NoPuts {
-		list.spans = kv.MergeSpans(slices.Clone(s.filter.Spans))
+		list.spans = record.MergeSpans(slices.Clone(s.filter.Spans))
 	}
 	entries, more := list.next(nil)
 	if more { // the view, a clone of the state, is held for longer
@@ -257,7 +258,7 @@ func (s *watchStream) sendInitial(view *kv.View) error {
 
 // initial sends one part of the entries. Only the last part has an ID, because a client that was disconnected before it
 // must start over.
-func (s *watchStream) initial(entries []kv.Entry, revision int64, more bool) {
+func (s *watchStream) initial(entries []record.Entry, revision int64, more bool) {
 	id := revision
 	flags := `,"initial":true`
 	if more {
@@ -277,14 +278,14 @@ func (s *watchStream) initial(entries []kv.Entry, revision int64, more bool) {
 // initialList iterates over the entries of a view that a watch selects.
 type initialList struct {
 	view  *kv.View
-	spans []kv.Span // the remaining ones, ascending and disjoint
+	spans []record.Span // the remaining ones, ascending and disjoint
 }
 
 // next appends the entries for the next message to dst, and reports whether there are more.
-func (l *initialList) next(dst []kv.Entry) (entries []kv.Entry, more bool) {
+func (l *initialList) next(dst []record.Entry) (entries []record.Entry, more bool) {
 	bytes := 0
 	for len(l.spans) > 0 && !more {
-		l.view.Ascend(l.spans[0], func(e kv.Entry) bool {
+		l.view.Ascend(l.spans[0], func(e record.Entry) bool {
 			bytes += len(e.Key) + len(e.Value)
 			full := len(dst) == initialEntries || bytes > initialBytes
 			if full && len(dst) > 0 { // one entry always fits
@@ -504,7 +505,7 @@ func (a *streamAborter) stop() { a.once.Do(func() { a.conn = nil }) }
 // A missing key is errs.KeyNotFound, and matches as revision 0.
 //
 // The first read is as recent as the options require. It comes after subscribing, so that no change is missed.
-func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
+func (c *Call) longPoll(get Getter, key string) (record.Entry, int64, error) {
 	ctx := c.req.Context
 	if !c.opt.has(optTimeout) {
 		c.req.Deadline = c.start.Add(c.opt.wait + c.api.limits.DefaultTimeout)
@@ -514,9 +515,9 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		waitEnd = c.req.Deadline
 	}
 
-	w, _, _, err := c.subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey(key)}}, false)
+	w, _, _, err := c.subscribe(watch.Filter{Spans: []record.Span{record.SingleKey(key)}}, false)
 	if err != nil {
-		return kv.Entry{}, 0, err
+		return record.Entry{}, 0, err
 	}
 	defer c.unsubscribe(w)
 	e, revision, err := c.lookupOnce(get)

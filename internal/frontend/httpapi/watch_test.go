@@ -21,6 +21,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/poll"
@@ -335,7 +336,7 @@ func TestWatchIsLive(t *testing.T) {
 			b.do(put("a", "1"))
 			b.do(put("b", "2"), del("a"))
 			b.do(kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{{Op: kv.OpPut, Key: "c", Value: []byte("y")},
-				{Op: kv.OpDeleteRange, Span: kv.SingleKey("d")}, {Op: kv.OpPut, Key: "a", Value: []byte("x")}}}})
+				{Op: kv.OpDeleteRange, Span: record.SingleKey("d")}, {Op: kv.OpPut, Key: "a", Value: []byte("x")}}}})
 			b.do(put("a", ""))
 			w.want(row.want...)
 			b.Hub.Close()

@@ -24,6 +24,7 @@ import (
 
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/replication/storage"
 )
 
@@ -167,7 +168,7 @@ func contents(t *testing.T, d Dir) (sums []string) {
 
 func summarize(s *Source, data *kv.State) string {
 	text := fmt.Sprintf("term %d, index %d, revision %d:", s.Ballot.Term, s.Ballot.Index, data.Revision())
-	data.Ascend("", func(e kv.Entry) bool {
+	data.Ascend("", func(e record.Entry) bool {
 		text += fmt.Sprintf(" %s=%s", e.Key, e.Value)
 		return true
 	})

@@ -23,6 +23,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/data/quota"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/replication/consistency"
@@ -260,7 +261,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
+	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []record.Span{record.Prefix("")}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -298,7 +299,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 // A change that leaves the history wakes the dispatcher before the commit ends. Wrong changes are not kept for it.
 func TestWrongChangesAreNotKept(t *testing.T) {
 	f, _ := newTestFSM()
-	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 0)
+	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, 0)
 	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}, noHistory}}, nil)
 	if err != nil || len(f.Shared.Changes) == 0 {
 		t.Fatalf("the dispatcher was not notified: %v", err)
@@ -471,7 +472,7 @@ func TestSupersededWriteInSnapshot(t *testing.T) {
 // Data that is replaced before a majority has confirmed it reaches neither writers, nor watchers, nor snapshots.
 func TestSuspectDataIsReplaced(t *testing.T) {
 	f, snapshots := newTestFSM()
-	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("wrong")}}, 0)
+	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []record.Span{record.SingleKey("wrong")}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
+	"pontoon/internal/data/record"
 	"pontoon/internal/replication/recovery"
 )
 
@@ -124,7 +124,7 @@ func checkRead(m *raftpb.Message) error {
 
 	for _, lease := range entries[1:] {
 		id := int64(lease.GetIndex())
-		validID := kv.IsLeaseID(id) || id == leaseclock.NoLease
+		validID := record.IsLeaseID(id) || id == leaseclock.NoLease
 		if !validID || m.GetType() != raftpb.MsgReadIndex {
 			return errors.New("read index with an invalid lease renewal")
 		}

@@ -9,6 +9,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/linearizable"
 )
@@ -16,7 +17,7 @@ import (
 // Store is a member as clients use it.
 type Store interface {
 	Propose(context.Context, *kv.Command) (kv.Result, error)
-	Get(context.Context, string, frontend.ReadOptions) (kv.Entry, int64, error)
+	Get(context.Context, string, frontend.ReadOptions) (record.Entry, int64, error)
 }
 
 // RunClient sends random requests to the members that pick returns, until stop is closed: reads, conditional writes and
@@ -80,7 +81,7 @@ func command(in linearizable.Request) *kv.Command {
 	if in.Kind == linearizable.Txn {
 		t := &kv.Txn{
 			If:   []kv.Compare{{Key: key, Target: kv.TargetValue, Op: kv.Equal, Value: []byte(in.Value)}},
-			Else: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: kv.SingleKey(key)}},
+			Else: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: record.SingleKey(key)}},
 		}
 		for i := range linearizable.Keys {
 			t.Then = append(t.Then, kv.TxnOp{Op: kv.OpPut, Key: keyName(i), Value: []byte(in.Value + "+")})
@@ -124,6 +125,6 @@ func request(s Store, in linearizable.Request, cmd *kv.Command, timeout time.Dur
 	return out, nil
 }
 
-func entry(e kv.Entry) linearizable.Entry {
+func entry(e record.Entry) linearizable.Entry {
 	return linearizable.Entry{Value: string(e.Value), Create: e.CreateRevision, Mod: e.ModRevision, Version: e.Version}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // timeline is the history of the store at the end of a run: all events, and the same by key and by revision.
@@ -21,11 +22,11 @@ type timeline struct {
 }
 
 // get returns the entry of a key at a revision. ModRevision is 0 if there was none.
-func (t *timeline) get(key string, revision int64) kv.Entry {
+func (t *timeline) get(key string, revision int64) record.Entry {
 	es := t.keys[key]
 	i := sort.Search(len(es), func(i int) bool { return es[i].Revision > revision })
 	if i == 0 || es[i-1].Deleted {
-		return kv.Entry{}
+		return record.Entry{}
 	}
 	return es[i-1].Entry
 }
@@ -125,7 +126,7 @@ func (h *clientHistory) checkAnswer(op *request, t *timeline) {
 		h.w.failf("%s of %q by client %d at %v, response at %v with revision %d: %s",
 			op.kind, op.key, op.client, op.call, op.ret, op.revision, fmt.Sprintf(format, a...))
 	}
-	same := func(a, b kv.Entry) bool {
+	same := func(a, b record.Entry) bool {
 		return a.ModRevision == b.ModRevision && a.CreateRevision == b.CreateRevision &&
 			a.Version == b.Version && string(a.Value) == string(b.Value)
 	}
@@ -202,7 +203,7 @@ func (h *clientHistory) checkAnswer(op *request, t *timeline) {
 }
 
 // meets reports whether the condition of a command holds. It is written independently of package kv.
-func (h *clientHistory) meets(c *kv.Command, e kv.Entry) bool {
+func (h *clientHistory) meets(c *kv.Command, e record.Entry) bool {
 	switch c.If.Kind {
 	case kv.CheckExists:
 		return e.ModRevision != 0

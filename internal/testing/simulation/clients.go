@@ -8,6 +8,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/simulation/engine"
@@ -56,11 +57,11 @@ type request struct {
 	call, ret time.Duration // ret: time of the response
 	outcome   outcome
 	res       kv.Result
-	revision  int64      // in the response
-	changed   bool       // the response reports a change
-	stale     bool       // a read that may return old data
-	entries   []kv.Entry // result of a read
-	span      kv.Span    // keys of a read
+	revision  int64          // in the response
+	changed   bool           // the response reports a change
+	stale     bool           // a read that may return old data
+	entries   []record.Entry // result of a read
+	span      record.Span    // keys of a read
 }
 
 func newClientHistory(w *world, r *engine.Rand) *clientHistory {
@@ -73,7 +74,7 @@ func (h *clientHistory) begin() {
 		h.w.q.After(h.rand.Between(0, 500*ms), func() { h.client(c) })
 	}
 	for i, prefix := range []string{"", engine.Pick(h.rand, []string{"p/", "k/", "t/"})} {
-		x := &watcher{h: h, id: i, filter: watch.Filter{Spans: []kv.Span{kv.Prefix(prefix)}}}
+		x := &watcher{h: h, id: i, filter: watch.Filter{Spans: []record.Span{record.Prefix(prefix)}}}
 		h.watchers = append(h.watchers, x)
 		h.w.q.After(h.rand.Between(0, time.Second), x.begin)
 	}
@@ -115,7 +116,7 @@ func (h *clientHistory) final(m *member) {
 		})
 		return
 	}
-	h.read(m.process, -1, "final read", kv.SingleKey("f/x"), frontend.ReadOptions{}, 2*time.Second, func(err error) {
+	h.read(m.process, -1, "final read", record.SingleKey("f/x"), frontend.ReadOptions{}, 2*time.Second, func(err error) {
 		if err == nil {
 			delete(h.finals, m.host)
 			return
@@ -201,7 +202,7 @@ func (h *clientHistory) client(c int) {
 	case 0, 1, 2:
 		put("put", key("p/"), nil)
 	case 3, 4, 5:
-		h.read(m.process, c, "get", kv.SingleKey(key("p/")), frontend.ReadOptions{}, timeout, done)
+		h.read(m.process, c, "get", record.SingleKey(key("p/")), frontend.ReadOptions{}, timeout, done)
 	case 6:
 		k := key("p/")
 		h.propose(m.process, h.write(c, "delete", k, &kv.Command{Op: kv.OpDelete, Key: k}), timeout, done)
@@ -224,12 +225,12 @@ func (h *clientHistory) client(c int) {
 		h.bulk(m.process, c, timeout, done)
 	case 17:
 		prefix := engine.Pick(h.rand, []string{"", "k/", "r/"})
-		h.read(m.process, c, "list", kv.Prefix(prefix), frontend.ReadOptions{}, timeout, done)
+		h.read(m.process, c, "list", record.Prefix(prefix), frontend.ReadOptions{}, timeout, done)
 	case 18:
-		h.read(m.process, c, "stale", kv.SingleKey(key("k/")), frontend.ReadOptions{Stale: true}, timeout, done)
+		h.read(m.process, c, "stale", record.SingleKey(key("k/")), frontend.ReadOptions{Stale: true}, timeout, done)
 	case 19:
 		revision := max(1, h.lastRev-int64(h.rand.IntN(20)))
-		h.read(m.process, c, "past", kv.Prefix("k/"), frontend.ReadOptions{Revision: revision}, timeout, done)
+		h.read(m.process, c, "past", record.Prefix("k/"), frontend.ReadOptions{Revision: revision}, timeout, done)
 	}
 }
 
@@ -240,7 +241,7 @@ func (h *clientHistory) readEarly(p *process) {
 		return
 	}
 	key := "p/" + string(rune('a'+h.rand.IntN(3)))
-	h.read(p, h.w.prof.clients, "get", kv.SingleKey(key), frontend.ReadOptions{}, time.Second, func(error) {})
+	h.read(p, h.w.prof.clients, "get", record.SingleKey(key), frontend.ReadOptions{}, time.Second, func(error) {})
 }
 
 // readDuring reads from a member, every few milliseconds, until a point in time.
@@ -267,14 +268,14 @@ func (h *clientHistory) transact(p *process, client int, key func(string) string
 	cmp := kv.Compare{Key: a, Target: kv.TargetModRevision, Op: kv.Less, Number: 1 + h.rand.Int64N(h.lastRev+1)}
 	t := &kv.Txn{If: []kv.Compare{cmp},
 		Then: []kv.TxnOp{{Op: kv.OpPut, Key: "k/a", Value: value}, {Op: kv.OpPut, Key: "k/b", Value: value}},
-		Else: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: kv.SingleKey("k/b")}, {Op: kv.OpPut, Key: "k/c", Value: value}}}
+		Else: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: record.SingleKey("k/b")}, {Op: kv.OpPut, Key: "k/c", Value: value}}}
 	h.propose(p, h.write(client, "txn", a, &kv.Command{Op: kv.OpTxn, Txn: t}), timeout, done)
 }
 
 // bulk imports many keys, or deletes all of them.
 func (h *clientHistory) bulk(p *process, client int, timeout time.Duration, done func(error)) {
 	if h.rand.Chance(0.3) {
-		op := h.write(client, "delete range", "r/", &kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("r/")})
+		op := h.write(client, "delete range", "r/", &kv.Command{Op: kv.OpDeleteRange, Span: record.Prefix("r/")})
 		h.propose(p, op, timeout, done)
 		return
 	}
@@ -440,7 +441,7 @@ func (h *clientHistory) linearize(p *process, timeout time.Duration, done func(e
 }
 
 // read reads a span of keys.
-func (h *clientHistory) read(p *process, client int, kind string, span kv.Span, o frontend.ReadOptions,
+func (h *clientHistory) read(p *process, client int, kind string, span record.Span, o frontend.ReadOptions,
 	timeout time.Duration, done func(error)) {
 	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
 	look := func(err error) {
@@ -450,7 +451,7 @@ func (h *clientHistory) read(p *process, client int, kind string, span kv.Span, 
 		if err == nil {
 			err = p.node.Read(o, h.rand.Chance(0.2), func(v *kv.View) error {
 				op.revision = v.Revision()
-				v.Ascend(span, func(e kv.Entry) bool { op.entries = append(op.entries, e); return true })
+				v.Ascend(span, func(e record.Entry) bool { op.entries = append(op.entries, e); return true })
 				return nil
 			})
 			h.checkCompacted(o.Revision, err)

@@ -10,6 +10,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -127,9 +128,9 @@ func (s *Store) History(ctx context.Context, o frontend.ReadOptions) (kv.History
 }
 
 // Get implements frontend.Store.
-func (s *Store) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
+func (s *Store) Get(ctx context.Context, key string, o frontend.ReadOptions) (record.Entry, int64, error) {
 	if err := s.await(ctx, o); err != nil {
-		return kv.Entry{}, 0, err
+		return record.Entry{}, 0, err
 	}
 	return s.Replica.Get(ctx, key, o.Revision)
 }
