@@ -45,7 +45,7 @@ func (a *archive) clone() archive {
 	return c
 }
 
-// derived returns the numbers that snapshots do not contain, for State.Check.
+// derived returns the numbers that snapshots do not contain, for Recorder.Check.
 func (a *archive) derived() []int64 {
 	all := []int64{a.size}
 	for i := range a.len() {

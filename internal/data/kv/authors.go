@@ -3,31 +3,9 @@ package kv
 import (
 	"iter"
 	"slices"
-	"unique"
 
 	"pontoon/internal/data/record"
 )
-
-// The history records the author of each revision: the name of a token or a user, AnonymousName, or one of these.
-const (
-	AuthorRoot    = "root" // a client with the cluster secret
-	AuthorExpiry  = "\x00" // a lease has expired; no name contains this byte
-	AuthorUnknown = ""     // the revision was loaded from another store
-)
-
-// author returns the author of the revisions that a client's command creates.
-func (c *Command) author() string {
-	switch c.By {
-	case "":
-		return AuthorRoot
-	case Anonymous:
-		return AnonymousName
-	}
-	return intern(nameOf(c.By))
-}
-
-// intern returns a copy of a name that events can share.
-func intern(name string) string { return unique.Make(name).Value() }
 
 // Revision describes one revision in the history, without rebuilding any values.
 type Revision struct {

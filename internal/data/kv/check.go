@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 )
 
 // Check verifies that the parts of the state are consistent with each other. It writes a snapshot,
@@ -41,8 +40,6 @@ func (s *State) Check() error {
 		{"running tokens", func(s *State) any { return s.tokens.due.running.Items() }},
 		{"usage of tokens", func(s *State) any { return s.Tokens() }},
 		{"leases of tokens", func(s *State) any { return s.leases.byPrincipal.of.Values() }},
-		{"bytes of history", func(s *State) any { return s.history.size }},
-		{"archive", func(s *State) any { return s.history.archive.derived() }},
 	} {
 		got, want := part.derived(s), part.derived(rebuilt)
 		if !reflect.DeepEqual(got, want) {
@@ -50,10 +47,10 @@ func (s *State) Check() error {
 		}
 	}
 
-	switch {
-	case !slices.Equal(s.history.events, rebuilt.history.events):
-		return errors.New("kv: check: the history does not match the entries")
-	case len(s.leases.orphans) > 0 || len(s.changes) > 0:
+	if err := s.history.Check(&rebuilt.history); err != nil {
+		return fmt.Errorf("kv: check: %w", err)
+	}
+	if len(s.leases.orphans) > 0 {
 		return errors.New("kv: check: a command was not completed")
 	}
 	return nil

@@ -33,7 +33,7 @@ func TestCheckDetectsDamage(t *testing.T) {
 		"wrong entry": func(s *State) {
 			s.items.Set(record.New(&record.Entry{Key: "a", ModRevision: 1, CreateRevision: 1, Version: 1}))
 		},
-		"remaining changes":           func(s *State) { s.changes = []event{{}} },
+		"remaining changes":           func(s *State) { s.history.Add(record.None, record.Pivot("a")) },
 		"missing lease":               func(s *State) { s.leases.drop(1) },
 		"lease hash":                  func(s *State) { s.leases.sum++ },
 		"lease not in the timers":     func(s *State) { s.leases.due.running.PopMin() },

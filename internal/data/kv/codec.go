@@ -188,7 +188,7 @@ func (cmd *Command) codeField(c *codec.Coder, f field) {
 		codec.Number(c, &cmd.Revision)
 	case fieldHistoryLimits:
 		if codec.Present(c, &cmd.Limits) {
-			cmd.Limits.code(c)
+			cmd.Limits.Code(c)
 		}
 	case fieldToken:
 		if codec.Present(c, &cmd.Token) {

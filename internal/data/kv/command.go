@@ -314,11 +314,3 @@ func (l *Lease) Remaining(now int64) time.Duration {
 	left := time.Duration(l.Deadline-now) * time.Millisecond
 	return min(max(left, 0), l.TTL)
 }
-
-// Event is one change of one key. A revision has at most one event per key.
-type Event struct {
-	Revision int64
-	Deleted  bool
-	Entry    record.Entry // the stored entry; for a delete, only Key and ModRevision, which is Revision
-	Prev     record.Entry // the entry before the change; ModRevision is 0 if there was none
-}

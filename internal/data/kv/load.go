@@ -19,8 +19,11 @@ const loadedHistory = 32 << 20
 // NewLoader returns a loader for a state whose history begins after the revision compacted.
 func NewLoader(compacted int64) *Loader {
 	s := NewClusterState()
-	s.history.compacted = compacted
-	s.history.oldest = compacted
+	s.history = NewRecorder(Retention{
+		Compacted: compacted,
+		Oldest:    compacted,
+		Limits:    DefaultHistoryLimits,
+	})
 	return &Loader{s}
 }
 
@@ -81,10 +84,19 @@ func (l *Loader) Memory() int64 { return l.state.Memory() }
 func (l *Loader) finishRevision() {
 	s := l.state
 	s.finishRevision(AuthorUnknown)
-	s.history.drop(s.history.compacted) // events that are older than the history
-	s.history.limits.Total = s.Memory() + loadedHistory
-	s.trimHistory(s.Memory())
-	s.history.shortened = false // loadedHistory is not a shortage
+	retention := s.history.Retention()
+	s.history.Drop(retention.Compacted) // events that are older than the history
+
+	retention.Limits.Total = s.Memory() + loadedHistory
+	s.history.SetLimits(retention.Limits)
+	s.history.Archive(s.Memory())
+	for {
+		to, overflows := s.history.Overflow(s.Memory())
+		if !overflows {
+			return
+		}
+		s.history.Drop(to) // not Shorten, because loadedHistory is not a shortage
+	}
 }
 
 // State returns the state at a revision, which is at least that of the last change.

@@ -14,6 +14,12 @@ func newRecords() records {
 	return records{newSortedSet(func(a, b record.Record) bool { return a.Key() < b.Key() })}
 }
 
+// Lookup returns the record of a key, or record.None.
+func (t records) Lookup(key string) record.Record {
+	r, _ := t.Get(record.Pivot(key))
+	return r
+}
+
 // walk calls f for each record in the span until f returns false. The order is ascending, or
 // descending if reverse is set.
 func (t records) walk(span record.Span, reverse bool, f func(record.Record) bool) {

@@ -2,8 +2,11 @@ package kv
 
 import (
 	"errors"
+	"fmt"
 	"iter"
 	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"pontoon/internal/data/codec"
 )
@@ -14,11 +17,11 @@ import (
 // A delete does not change the sum of data and history, because it only moves records from one to the other. So a
 // delete of any size stays in the history until later writes need its memory.
 //
-// The state has no clock, so it cannot drop events by age. The leader does that with OpDropHistory (see package quota).
+// The history has no clock, so it cannot drop events by age. The leader proposes that (see package quota).
 
 // HistoryLimits are the limits that the state enforces after each command, in bytes.
 type HistoryLimits struct {
-	// Total limits the sum of State.Memory and History.Bytes, from 0 to 2^60.
+	// Total limits the size of the data plus History.Bytes, from 0 to 2^60.
 	Total int64
 	// ForDisk means that disk space determines Total, not memory. It affects only History.Shortened.
 	ForDisk bool
@@ -31,13 +34,17 @@ type HistoryLimits struct {
 	Recent int64
 }
 
+// maxLimit keeps sums of limits from overflowing.
+const maxLimit = 1 << 60
+
 // MaxRecentBytes is the largest value of HistoryLimits.Recent.
 const MaxRecentBytes = 8 << 20
 
-// DefaultHistoryLimits apply until the first OpLimitHistory.
+// DefaultHistoryLimits apply until the first kv.OpLimitHistory.
 var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 16 << 20, Recent: MaxRecentBytes}
 
-func (l *HistoryLimits) code(c *codec.Coder) {
+// Code encodes or decodes the limits.
+func (l *HistoryLimits) Code(c *codec.Coder) {
 	codec.Number(c, &l.Total)
 	c.Bool(&l.ForDisk)
 	codec.Number(c, &l.Min)
@@ -45,13 +52,27 @@ func (l *HistoryLimits) code(c *codec.Coder) {
 	codec.Number(c, &l.Recent)
 }
 
-func (l *HistoryLimits) validate() error {
+func (l *HistoryLimits) hash() uint64 {
+	var out codec.Coder
+	l.Code(&out)
+	return xxhash.Sum64(out.Encoded())
+}
+
+// Validate returns an error if a limit is out of range.
+func (l *HistoryLimits) Validate() error {
 	return errors.Join(
-		checkSize("data and history", l.Total, 0, maxMillis),
-		checkSize("the shortest history", l.Min, 0, maxMillis),
-		checkSize("a block", l.Block, 0, maxMillis),
-		checkSize("the recent events", l.Recent, 0, MaxRecentBytes),
+		checkLimit("data and history", l.Total, maxLimit),
+		checkLimit("the shortest history", l.Min, maxLimit),
+		checkLimit("a block", l.Block, maxLimit),
+		checkLimit("the recent events", l.Recent, MaxRecentBytes),
 	)
+}
+
+func checkLimit(what string, bytes, most int64) error {
+	if bytes < 0 || bytes > most {
+		return fmt.Errorf("%s must have 0 to %d bytes, not %d", what, most, bytes)
+	}
+	return nil
 }
 
 // maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
@@ -64,7 +85,7 @@ func (l *HistoryLimits) room(data int64) int64 { return max(l.Total-data, l.Min)
 // Shortened reports whether the most recent drop was caused by HistoryLimits.Total, and whether ForDisk was set then.
 func (h History) Shortened() (shortened, forDisk bool) { return h.shortened, h.shortenedForDisk }
 
-// PeakData returns roughly the largest State.Memory during the period that the history covers.
+// PeakData returns roughly the largest size of the data during the period that the history covers.
 func (h History) PeakData() int64 {
 	peak := h.data
 	for i := range h.archive.len() {
@@ -76,83 +97,109 @@ func (h History) PeakData() int64 {
 // Limits returns the current limits.
 func (h History) Limits() HistoryLimits { return h.limits }
 
-// trimHistory archives and drops events until the history meets its limits. dataBefore is the result of Memory before
-// the command.
-func (s *State) trimHistory(dataBefore int64) {
-	h := &s.history
-	h.archiveExcess(dataBefore)
-	for h.archive.len() > 0 && h.bytes() > h.limits.room(s.Memory()) {
-		s.dropThrough(h.archive.block(0).last)
-		h.shortened = true
-		h.shortenedForDisk = h.limits.ForDisk
+// Retention says how far back a history reaches, and why.
+type Retention struct {
+	Compacted int64 // the latest revision that was dropped
+	Oldest    int64 // the highest revision that was passed to Compact
+	Limits    HistoryLimits
+
+	Shortened, ShortenedForDisk bool // see History.Shortened
+}
+
+// Retention returns the current retention.
+func (r *Recorder) Retention() Retention {
+	return Retention{
+		Compacted:        r.compacted,
+		Oldest:           r.oldest,
+		Limits:           r.limits,
+		Shortened:        r.shortened,
+		ShortenedForDisk: r.shortenedForDisk,
 	}
-	if h.trimmedSize > h.limits.Recent/4 {
-		h.releaseTrimmed()
+}
+
+// SetLimits sets the limits for later calls of Archive and Overflow.
+func (r *Recorder) SetLimits(l HistoryLimits) { r.limits = l }
+
+// Archive compresses the oldest revisions until the others meet Limits.Recent. data is the size of the data before the
+// latest changes.
+func (r *Recorder) Archive(data int64) {
+	if r.size > r.limits.Recent {
+		r.archiveExcess(data)
+	}
+	if r.trimmedSize > r.limits.Recent/4 {
+		r.releaseTrimmed()
 	}
 }
 
 // archiveExcess moves the oldest revisions to the archive until the list of events meets its limit.
-func (h *history) archiveExcess(data int64) {
-	if h.size <= h.limits.Recent {
-		return
-	}
-	a := &h.archive
-	maxBlock := h.limits.maxBlock(data)
-	for h.size > h.limits.Recent {
-		revision := h.events[0].revision
-		for i := 0; i < len(h.events) && h.events[i].revision == revision; i++ {
-			a.add(&h.events[i], maxBlock)
+func (r *Recorder) archiveExcess(data int64) {
+	a := &r.archive
+	maxBlock := r.limits.maxBlock(data)
+	for r.size > r.limits.Recent {
+		revision := r.events[0].revision
+		for i := 0; i < len(r.events) && r.events[i].revision == revision; i++ {
+			a.add(&r.events[i], maxBlock)
 		}
 		a.last.peakData = max(a.last.peakData, data)
-		h.remove(revision)
+		r.remove(revision)
 	}
 	if a.last.isComplete(maxBlock) {
 		a.last.keys = nil // after a huge delete, the index is huge too
 	}
 }
 
-// dropThrough drops all revisions up to the given one.
-func (s *State) dropThrough(to int64) {
-	if s.beforeDrop != nil {
-		s.beforeDrop(s.History(), to)
+// Overflow reports whether data and history together exceed Limits.Total, and the archive has a block to give up. to is
+// the last revision of the oldest block. Pass it to Shorten, and then ask again.
+func (r *Recorder) Overflow(data int64) (to int64, overflows bool) {
+	if r.archive.len() == 0 || r.bytes() <= r.limits.room(data) {
+		return 0, false
 	}
-	s.history.drop(to)
+	return r.archive.block(0).last, true
 }
 
-// BeforeDrop makes the state call f before its history drops all revisions up to to. h still has
-// them, so a slow reader can copy those that it has yet to read. f must not use the state. Clones of
-// the state do not call it.
-func (s *State) BeforeDrop(f func(h History, to int64)) { s.beforeDrop = f }
-
-// limitHistory sets the limits of the history. applyCommand then enforces them.
-func (s *State) limitHistory(c *Command, _ uint64) Result {
-	s.history.limits = *c.Limits
-	return Result{Revision: s.revision}
+// Drop drops all revisions up to the given one. Their events may remain in memory and in snapshots, where nothing reads
+// them, until their whole block is dropped.
+func (r *Recorder) Drop(to int64) {
+	r.compacted = max(r.compacted, to)
+	r.shortened = false
+	r.archive.drop(to)
+	r.remove(to)
+	r.timeline.trim(r.compacted)
 }
 
-// dropHistory drops all revisions up to c.Revision. Their events may remain in memory and in snapshots, where nothing
-// reads them, until their whole block is dropped.
-func (s *State) dropHistory(c *Command, _ uint64) Result {
-	s.dropThrough(min(c.Revision, s.revision))
-	return Result{Revision: s.revision}
+// Shorten is like Drop, but records that a lack of space was the reason; see History.Shortened.
+func (r *Recorder) Shorten(to int64) {
+	r.Drop(to)
+	r.shortened = true
+	r.shortenedForDisk = r.limits.ForDisk
 }
 
-// compact hides the revisions before c.Revision from etcd's API. Its clients compact to free space, but the history has
-// its own limits, and undo still needs these revisions.
-func (s *State) compact(c *Command, _ uint64) Result {
-	oldest := s.History().Oldest()
-	to := min(c.Revision, s.revision)
-	s.history.oldest = max(s.history.oldest, to)
-	return Result{Revision: s.revision, AlreadyCompacted: oldest > 0 && to <= oldest}
+// Erase drops all revisions, and leaves none of their events in memory. revision is the store's current revision.
+func (r *Recorder) Erase(revision int64) {
+	r.Drop(revision)
+	r.releaseTrimmed()
 }
 
-// eraseHistory drops the whole history, so that neither memory nor later snapshots contain a replaced value. That
-// includes the events of the current revision, because they contain the previous values.
-func (s *State) eraseHistory(*Command, uint64) Result {
-	s.history.oldest = s.revision
-	s.dropThrough(s.revision)
-	s.history.releaseTrimmed()
-	return Result{Revision: s.revision}
+// Compact hides the revisions before the given one from etcd's API, but keeps their events; see History.Oldest.
+func (r *Recorder) Compact(revision int64) { r.oldest = max(r.oldest, revision) }
+
+// remove removes all revisions up to the given one from events.
+func (r *Recorder) remove(to int64) {
+	for len(r.events) > 0 && r.events[0].revision <= to {
+		e := &r.events[0]
+		r.size -= e.size()
+		r.trimmedSize += e.size()
+		r.sum -= e.hash
+		r.events = r.events[1:]
+	}
+}
+
+// releaseTrimmed frees the memory of the events that were removed from the list.
+func (r *Recorder) releaseTrimmed() {
+	// Without spare capacity, the next event would cause another copy.
+	capacity := len(r.events) + len(r.events)/3
+	r.events = append(make([]event, 0, capacity), r.events...)
+	r.trimmedSize = 0
 }
 
 // Excess returns the latest revision that must be dropped to meet the following limit, or 0 if the limit is met. The
@@ -188,7 +235,7 @@ func (h History) Excess(allowance int64) int64 {
 type period struct {
 	first    int64 // revision
 	bytes    int64
-	peakData int64 // about the largest State.Memory during the period
+	peakData int64 // about the largest size of the data during the period
 }
 
 // periods returns all periods of the history, newest first.

@@ -1,17 +1,47 @@
 package kv
 
 import (
-	"cmp"
-	"fmt"
-	"slices"
-	"strings"
-
 	"pontoon/internal/data/codec"
 	"pontoon/internal/data/record"
 )
 
-// This file writes and reads the parts of a snapshot that contain the archive: a description of each block, then the
-// base records of all blocks, and then all pages.
+// Section is a kind of the parts in which a history is saved. Sections must be encoded and decoded in the order of
+// their numbers. The caller frames the parts, and saves the Retention and the current entries.
+type Section int
+
+// The first three sections contain the archive.
+const (
+	Blocks Section = iota // a savedBlock for each block
+	Bases                 // a savedBase for each base record of each block
+	Pages                 // each page of each block
+	Recent                // a savedEvent for each event that is not archived
+	Times                 // each mark
+)
+
+// savedEvent is an event without its next record, which is either the previous record of the key's
+// following event or the current entry. When a snapshot is read, Decoder.linkEvents finds it again,
+// so that the records share memory as before.
+type savedEvent struct {
+	revision int64
+	key      string
+	author   string
+	prev     record.Record // before the change
+}
+
+func (e *savedEvent) code(c *codec.Coder) {
+	codec.Number(c, &e.revision)
+	c.String(&e.key)
+	c.String(&e.author)
+	prev := e.prev.Bytes()
+	c.Bytes(&prev)
+	if c.Decoding() && len(prev) > 0 {
+		var err error
+		e.prev, err = record.Read(prev)
+		if err != nil {
+			c.Fail(err)
+		}
+	}
+}
 
 // savedBlock describes a block.
 type savedBlock struct {
@@ -51,133 +81,4 @@ func (b *savedBase) code(c *codec.Coder) {
 func (p *page) code(c *codec.Coder) {
 	codec.Number(c, &p.revision)
 	c.Bytes(&p.events)
-}
-
-// writeArchive writes the archive, and returns the hash of what it has written.
-func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
-	a := &s.history.archive
-	for i := range a.len() {
-		b := a.block(i)
-		pages := len(b.pages) + 1 // including the tail
-		saved := savedBlock{blockTotals: b.blockTotals, authors: b.authors, bases: len(b.bases), pages: pages}
-		w.encode(partBlock, saved.code)
-		sum += saved.hash() + hashAuthors(saved.authors)
-	}
-	for i := range a.len() {
-		sum += w.writeBases(a.block(i))
-	}
-	for i := range a.len() {
-		b := a.block(i)
-		for j := range len(b.pages) + 1 {
-			p := b.page(j)
-			w.encode(partPage, p.code)
-			sum += p.hash()
-		}
-	}
-	return sum
-}
-
-// writeBases writes the base records of a block, and returns the sum of their hashes.
-func (w *snapshotWriter) writeBases(b *block) (sum uint64) {
-	outlives := b.outlivingBases()
-	for i, r := range b.bases {
-		base := savedBase{shared: outlives[i], bytes: r.Bytes()}
-		if base.shared {
-			base.bytes = base.bytes[:len(r)-len(r.Entry().Value)]
-		}
-		w.encode(partBase, base.code)
-		sum += r.Hash()
-	}
-	return sum
-}
-
-// outlivingBases reports for each base record whether it is still the record of its key at the end of the block. It
-// reads only events that are intact, because a memory error must fail the snapshot's hash instead of causing a panic.
-func (b *block) outlivingBases() []bool {
-	outlives := make([]bool, len(b.bases))
-	if !b.isIntact() {
-		return outlives
-	}
-	for e := range b.from(0) {
-		writesBase := !e.deleted && len(e.difference) == 0
-		outlives[e.key] = writesBase && b.bases[e.key].Entry().ModRevision == e.revision
-	}
-	return outlives
-}
-
-// isIntact reports whether the content of a block still has the hash with which it was written.
-func (b *block) isIntact() bool {
-	again := newBlock(b.blockTotals, b.authors, b.bases, append(slices.Clip(b.pages), b.tail))
-	return again.hash() == b.hash()
-}
-
-// archiveParts collects the parts of the archive while a snapshot is read.
-type archiveParts struct {
-	blocks  []savedBlock
-	bases   []record.Record
-	pages   []page
-	shared  []sharedBase // ascending by revision and key
-	missing int          // the number of shared records that have not been found yet
-}
-
-// sharedBase refers to an element of archiveParts.bases that was saved without its value.
-type sharedBase struct {
-	revision int64
-	index    int
-}
-
-// addBase adds the next base record.
-func (p *archiveParts) addBase(saved savedBase) error {
-	r, err := record.Read(saved.bytes)
-	if err != nil {
-		return err
-	}
-	if saved.shared {
-		p.shared = append(p.shared, sharedBase{revision: r.Entry().ModRevision, index: len(p.bases)})
-		p.missing++
-	} else {
-		p.found(r)
-	}
-	p.bases = append(p.bases, r)
-	return nil
-}
-
-// found must be called with each complete record in the snapshot. If r is a shared base record, r replaces the stub.
-func (p *archiveParts) found(r record.Record) {
-	if p.missing == 0 || r == record.None {
-		return
-	}
-	i, ok := slices.BinarySearchFunc(p.shared, r.Entry().ModRevision, func(b sharedBase, revision int64) int {
-		if b.revision != revision {
-			return cmp.Compare(b.revision, revision)
-		}
-		return strings.Compare(p.bases[b.index].Key(), r.Key())
-	})
-	if ok {
-		p.bases[p.shared[i].index] = r
-		p.missing--
-	}
-}
-
-// restore adds the blocks to an empty archive.
-func (p *archiveParts) restore(a *archive) error {
-	if p.missing > 0 {
-		return fmt.Errorf("a base record is missing: %w", codec.ErrCorrupt)
-	}
-
-	bases := p.bases
-	pages := p.pages
-	for _, b := range p.blocks {
-		if b.bases < 1 || b.bases > len(bases) || b.pages < 1 || b.pages > len(pages) {
-			return fmt.Errorf("block with %d keys and %d pages: %w", b.bases, b.pages, codec.ErrCorrupt)
-		}
-		// Copying lets a block's memory be freed when the block is dropped, even if other blocks remain.
-		a.append(newBlock(b.blockTotals, b.authors, slices.Clone(bases[:b.bases]), slices.Clone(pages[:b.pages])))
-		bases = bases[b.bases:]
-		pages = pages[b.pages:]
-	}
-	if len(bases)+len(pages) > 0 {
-		return fmt.Errorf("%d keys and %d pages without a block: %w", len(bases), len(pages), codec.ErrCorrupt)
-	}
-	return nil
 }

@@ -2,13 +2,13 @@ package kv
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash"
 	"hash/crc32"
 	"io"
+	"iter"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -45,61 +45,36 @@ const (
 	partTotals                    // State.codeTotals
 	partWindow                    // window
 	partLease                     // lease
-	partBlock                     // savedBlock
-	partBase                      // savedBase
-	partPage                      // page
-	partEntry                     // record
-	partEvent                     // savedEvent
+	partBlock                     // history.Blocks
+	partBase                      // history.Bases
+	partPage                      // history.Pages
+	partEntry                     // record.Record
+	partEvent                     // history.Recent
 	partResult                    // storedResult
 	partTombstone                 // digest
 	partToken                     // token
-	partMark                      // mark
+	partMark                      // history.Times
 	partHash                      // digest; always the last part
 )
 
 // MaxHeaderSize is the maximum size of a snapshot's header in bytes.
 const MaxHeaderSize = 1 << 20
 
-// codeTotals codes the values that a state has only once.
-func (s *State) codeTotals(c *codec.Coder) {
+// codeTotals codes the values that a state has only once, including the retention of its history.
+func (s *State) codeTotals(c *codec.Coder, retention *Retention) {
 	codec.Number(c, &s.revision)
-	codec.Number(c, &s.history.compacted)
+	codec.Number(c, &retention.Compacted)
 	codec.Number(c, &s.clock)
 	codec.Number(c, &s.leases.lastID)
 	codec.Number(c, &s.applied)
 	c.Bool(&s.tokens.required)
 	codec.Number(c, &s.tokens.credentialChanges)
-	codec.Number(c, &s.history.oldest)
+	codec.Number(c, &retention.Oldest)
 	s.leases.epochs.code(c)
-	s.history.limits.code(c)
-	c.Bool(&s.history.shortened)
-	c.Bool(&s.history.shortenedForDisk)
+	retention.Limits.Code(c)
+	c.Bool(&retention.Shortened)
+	c.Bool(&retention.ShortenedForDisk)
 	codec.Number(c, &s.tokens.revision)
-}
-
-// savedEvent is an event without its next record, which is either the previous record of the key's
-// following event or the current entry. When a snapshot is read, State.linkHistory finds it again,
-// so that the records share memory as before.
-type savedEvent struct {
-	revision int64
-	key      string
-	author   string
-	prev     record.Record // before the change
-}
-
-func (e *savedEvent) code(c *codec.Coder) {
-	codec.Number(c, &e.revision)
-	c.String(&e.key)
-	c.String(&e.author)
-	prev := e.prev.Bytes()
-	c.Bytes(&prev)
-	if c.Decoding() && len(prev) > 0 {
-		var err error
-		e.prev, err = record.Read(prev)
-		if err != nil {
-			c.Fail(err)
-		}
-	}
 }
 
 // digest is a hash in a part of its own.
@@ -129,6 +104,12 @@ func (w *snapshotWriter) writePart(part byte, b []byte) {
 	w.front = binary.LittleEndian.AppendUint32(w.front, uint32(len(b)))
 	w.write(w.front)
 	w.write(b)
+}
+
+func (w *snapshotWriter) writeParts(part byte, all iter.Seq[[]byte]) {
+	for b := range all {
+		w.writePart(part, b)
+	}
 }
 
 // encode writes a value as a part, with its method code, and returns the hash of its encoding.
@@ -170,7 +151,8 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 
 // writeState writes all of s, and returns the hash of what it has written.
 func (w *snapshotWriter) writeState(s *State) uint64 {
-	w.encode(partTotals, s.codeTotals)
+	retention := s.history.Retention()
+	w.encode(partTotals, func(c *codec.Coder) { s.codeTotals(c, &retention) })
 	for i := range s.windows {
 		w.encode(partWindow, s.windows[i].code)
 	}
@@ -179,30 +161,28 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	seen := *s
 	seen.sum = 0
 	seen.leases.sum = 0
-	seen.history.sum = 0
 	seen.idempotency.sum = 0
 	seen.idempotency.tombstoneSum = 0
 	seen.tokens.sum = 0
-	seen.timeline.sum = 0
 
 	for _, l := range s.leases.byID.Scan {
 		seen.leases.sum += w.encode(partLease, l.code)
 	}
-	seen.history.archive = archive{sum: w.writeArchive(s)}
+	past := NewEncoder(&s.history)
+	w.writeParts(partBlock, past.Encode(Blocks))
+	w.writeParts(partBase, past.Encode(Bases))
+	w.writeParts(partPage, past.Encode(Pages))
 
 	// Writing the entries takes most of the time. Meanwhile, the store drops old blocks, and s must not keep them in
 	// memory.
+	seen.history = NewRecorder(retention)
 	s = &seen
 	s.items.Scan(func(r record.Record) bool {
 		w.writePart(partEntry, r.Bytes())
 		seen.sum += r.Hash()
 		return w.err == nil
 	})
-	for _, e := range s.history.events {
-		saved := savedEvent{revision: e.revision, key: e.key(), author: e.author, prev: e.prev}
-		w.encode(partEvent, saved.code)
-		seen.history.sum += e.checksum()
-	}
+	w.writeParts(partEvent, past.Encode(Recent))
 	for _, k := range s.idempotency.results.Scan {
 		seen.idempotency.sum += w.encode(partResult, k.code)
 	}
@@ -214,11 +194,8 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for _, t := range s.tokens.byName.Scan {
 		seen.tokens.sum += w.encode(partToken, t.code)
 	}
-	for _, m := range s.timeline.marks {
-		w.encode(partMark, m.code)
-		seen.timeline.sum += m.hash()
-	}
-	return seen.Hash()
+	w.writeParts(partMark, past.Encode(Times))
+	return seen.hashWith(past.Digest())
 }
 
 // ReadSnapshot reads a file from WriteSnapshot, up to the end of r. If the file is truncated, too
@@ -242,9 +219,9 @@ type stateBuilder struct {
 	in    codec.Coder // reused for all parts, to avoid an allocation for each
 
 	// These parts can only be used when all others have been read.
-	events  []savedEvent
-	archive archiveParts
-	hash    digest
+	retention Retention
+	history   Decoder
+	hash      digest
 }
 
 func (b *stateBuilder) addPart(part byte, content []byte) error {
@@ -255,7 +232,7 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 	switch part {
 	case partTotals:
 		s.leases.epochs = epochs{} // decoding appends to its list
-		s.codeTotals(in)
+		s.codeTotals(in, &b.retention)
 	case partWindow:
 		s.windows = append(s.windows, codec.Decode(in, (*window).code))
 	case partLease:
@@ -267,12 +244,8 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 		}
 		s.items.Load(r)
 		s.updateSums(record.None, r)
-		b.archive.found(r)
+		b.history.Share(r)
 		return nil
-	case partEvent:
-		e := codec.Decode(in, (*savedEvent).code)
-		b.events = append(b.events, e)
-		b.archive.found(e.prev)
 	case partResult:
 		s.idempotency.add(codec.Decode(in, (*storedResult).code))
 	case partTombstone:
@@ -280,17 +253,15 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 	case partToken:
 		s.tokens.set(codec.Decode(in, (*token).code))
 	case partBlock:
-		b.archive.blocks = append(b.archive.blocks, codec.Decode(in, (*savedBlock).code))
+		return b.history.Decode(Blocks, content)
 	case partBase:
-		if err := b.archive.addBase(codec.Decode(in, (*savedBase).code)); err != nil {
-			return err
-		}
+		return b.history.Decode(Bases, content)
 	case partPage:
-		p := codec.Decode(in, (*page).code)
-		p.events = bytes.Clone(p.events)
-		b.archive.pages = append(b.archive.pages, p)
+		return b.history.Decode(Pages, content)
+	case partEvent:
+		return b.history.Decode(Recent, content)
 	case partMark:
-		s.timeline.add(codec.Decode(in, (*mark).code))
+		return b.history.Decode(Times, content)
 	case partHash:
 		b.hash.code(in)
 	}
@@ -300,41 +271,15 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 // finish creates the history, and verifies the hash of the complete state.
 func (b *stateBuilder) finish() error {
 	s := b.state
-	if err := s.history.limits.validate(); err != nil {
-		return fmt.Errorf("%w: %w", err, codec.ErrCorrupt)
-	}
-	if err := b.archive.restore(&s.history.archive); err != nil {
+	past, err := b.history.Finish(b.retention, s.revision, s.items)
+	if err != nil {
 		return err
 	}
-	if err := errors.Join(s.history.archive.check(s.revision), s.linkHistory(b.events)); err != nil {
-		return err
-	}
+	s.history = past
 	s.countUsage()
 
 	if hash := s.Hash(); hash != uint64(b.hash) {
 		return fmt.Errorf("the state has hash %016x instead of %016x: %w", hash, b.hash, codec.ErrCorrupt)
-	}
-	return nil
-}
-
-// linkHistory creates the history from its saved events. All entries must have been read before.
-func (s *State) linkHistory(saved []savedEvent) error {
-	events := make([]event, len(saved))
-	after := map[string]record.Record{} // by key: the record after the event, if the key has a later one
-	for i, e := range slices.Backward(saved) {
-		next, ok := after[e.key]
-		if !ok {
-			next, _ = s.items.Get(record.Pivot(e.key))
-		}
-		if e.prev == record.None && next == record.None {
-			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, codec.ErrCorrupt)
-		}
-		events[i] = event{revision: e.revision, prev: e.prev, next: next, author: intern(e.author)}
-		after[e.key] = e.prev
-	}
-	s.history.events = events[:0] // add overwrites each event with itself and its hash
-	for _, e := range events {
-		s.history.add(e)
 	}
 	return nil
 }

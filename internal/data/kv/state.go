@@ -3,7 +3,6 @@ package kv
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/tidwall/btree"
 
@@ -30,10 +29,7 @@ type State struct {
 	bytes    int64   // sum of len(key)+len(value)
 	sum      uint64  // sum of Record.Hash over items, modulo 2^64
 
-	// changes are the events of the next revision. finishRevision moves them to history.
-	changes  []event
-	history  history
-	timeline timeline // when the revisions in history were created
+	history Recorder // the changes that have led to items
 
 	clock       int64 // in milliseconds; only clock advances move it, and never back
 	leases      leases
@@ -71,7 +67,7 @@ func NewState() *State {
 		leases:      newLeases(),
 		idempotency: newIdempotencyTable(),
 		tokens:      newTokens(),
-		history:     history{limits: DefaultHistoryLimits},
+		history:     NewRecorder(Retention{Limits: DefaultHistoryLimits}),
 	}
 }
 
@@ -110,7 +106,9 @@ func (s *State) applyCommand(c *Command, index uint64) Result {
 
 	s.leases.dropOrphans()
 	s.trimHistory(dataBefore)
-	s.recordTime(c, before.revision)
+	if s.revision > before.revision {
+		s.history.SetTime(before.revision+1, max(c.Wall, c.Advance.Wall)/1000)
+	}
 	return result
 }
 
@@ -126,10 +124,11 @@ type footprint struct {
 }
 
 func (s *State) footprint(c *Command) footprint {
+	retention := s.history.Retention()
 	f := footprint{
 		revision:  s.revision,
-		compacted: s.history.compacted,
-		oldest:    s.history.oldest,
+		compacted: retention.Compacted,
+		oldest:    retention.Oldest,
 		tokens:    s.tokens.sum + s.tokens.revision,
 		leases:    s.Leases(),
 	}
@@ -281,10 +280,10 @@ func (s *State) deleteKey(key string) {
 	s.noteChange(prev, record.None)
 }
 
-// noteChange updates the sums after next has replaced prev in items, and keeps the event for finishRevision.
+// noteChange updates the sums after next has replaced prev in items, and adds the change to the history.
 func (s *State) noteChange(prev, next record.Record) {
 	s.updateSums(prev, next)
-	s.changes = append(s.changes, event{revision: s.revision + 1, prev: prev, next: next})
+	s.history.Add(prev, next)
 }
 
 // updateSums updates everything that is derived from the entries after next has replaced prev: the digest, the size,
@@ -311,47 +310,11 @@ func (s *State) updateSums(prev, next record.Record) {
 	}
 }
 
-// finishRevision creates a revision from changes, if there are any, with at most one event per key, in
-// ascending order of keys. If a transaction changes a key several times, only the net effect remains; see Txn.
+// finishRevision creates a revision from the changes since the last one, if there are any.
 func (s *State) finishRevision(author string) {
-	if len(s.changes) == 0 {
-		return
+	if s.history.Finish(s.revision+1, author) {
+		s.revision++
 	}
-	s.revision++
-
-	// The sort is stable, so the changes of each key remain in the order in which they were made.
-	if len(s.changes) > 1 {
-		slices.SortStableFunc(s.changes, func(a, b event) int { return strings.Compare(a.key(), b.key()) })
-	}
-	for rest := s.changes; len(rest) > 0; {
-		var e event
-		e, rest = mergeFirstKey(rest)
-		// Both records are absent if the key was created and deleted in one revision.
-		if e.prev != record.None || e.next != record.None {
-			e.author = author
-			s.history.add(e)
-		}
-	}
-
-	clear(s.changes) // so that the reused slice does not keep the records in memory
-	s.changes = s.changes[:0]
-	if cap(s.changes) > maxReusedChanges {
-		s.changes = nil
-	}
-}
-
-// maxReusedChanges keeps a huge delete from leaving a huge buffer behind.
-const maxReusedChanges = 1 << 14
-
-// mergeFirstKey merges the changes of the first key into one event, and returns the changes of the other keys.
-func mergeFirstKey(changes []event) (merged event, rest []event) {
-	merged, rest = changes[0], changes[1:]
-	key := merged.key()
-	for len(rest) > 0 && rest[0].key() == key {
-		merged.next = rest[0].next
-		rest = rest[1:]
-	}
-	return merged, rest
 }
 
 // SetApplied records that the log entry at index was applied, if it contains no batch: an empty
@@ -395,7 +358,7 @@ func (s *State) Len() int { return s.items.Len() }
 func (s *State) Bytes() int64 { return s.bytes }
 
 // SnapshotBytes estimates the size of a snapshot in bytes.
-func (s *State) SnapshotBytes() int64 { return s.bytes + s.history.bytes() }
+func (s *State) SnapshotBytes() int64 { return s.bytes + s.History().Bytes() }
 
 // Memory estimates how many bytes of memory the process needs for entries, leases, tokens and the
 // results stored for idempotency keys. Only commands can free this memory. The estimate is the same
@@ -432,8 +395,7 @@ func (s *State) Ascend(from string, f func(record.Entry) bool) {
 func (s *State) Clone() *State {
 	c := *s
 	c.items = s.items.clone()
-	c.history = s.history.clone()
-	c.timeline.marks = slices.Clip(s.timeline.marks) // an append to the clone then copies the marks
+	c.history = s.history.Clone()
 	c.leases = s.leases.clone()
 	c.idempotency = s.idempotency.clone()
 	c.tokens = s.tokens.clone()
@@ -442,7 +404,6 @@ func (s *State) Clone() *State {
 
 	// The buffers and the hook belong to the original.
 	c.traceCoder = codec.Coder{}
-	c.changes = nil
 	c.beforeDrop = nil
 	return &c
 }
@@ -451,18 +412,11 @@ func (s *State) Clone() *State {
 // not call the BeforeDrop hook, so that no reader has seen its events. Puts, grants and transactions qualify.
 func (s *State) savepoint() (undo func()) {
 	saved := s.Clone()
-
-	// The clone may replace s, so it needs the hook. It also needs the spare capacity of the events, or its next change
-	// would copy them all.
 	saved.beforeDrop = s.beforeDrop
-	saved.history.events = s.history.events
-
 	return func() {
-		// The command has appended its events to that spare capacity. Clear them to free their records.
-		kept := saved.history.events
-		end := min(cap(kept), len(s.history.events))
-		clear(kept[len(kept):end])
-
+		// The clone's history would have to copy all events at its next change, so keep the original.
+		s.history.Rollback(saved.revision)
+		saved.history = s.history
 		*s = *saved
 	}
 }
@@ -471,7 +425,7 @@ func (s *State) savepoint() (undo func()) {
 // windows may be read.
 func (s *State) DropData() {
 	s.items = newRecords()
-	s.history = history{}
+	s.history = Recorder{}
 	s.leases = newLeases()
 	s.idempotency = newIdempotencyTable()
 }
@@ -483,16 +437,21 @@ func (s *State) DropData() {
 //
 // It takes constant time, because Apply maintains the sums. It detects replicas that differ by
 // accident, but does not protect against deliberate collisions.
-func (s *State) Hash() uint64 {
+func (s *State) Hash() uint64 { return s.hashWith(s.history.Digest()) }
+
+// hashWith is Hash with the given digest of the history.
+func (s *State) hashWith(past Digest) uint64 {
+	retention := s.history.Retention()
+
 	// Snapshots contain the hash, so the order of the terms, and which ones are added together, must not change.
 	h := codec.Fold(0,
 		s.sum,
 		uint64(s.revision),
-		uint64(s.history.compacted),
-		uint64(s.history.oldest),
-		s.history.sum,
-		s.history.archive.hash(),
-		hashOf(&s.history.limits),
+		uint64(retention.Compacted),
+		uint64(retention.Oldest),
+		past.Recent,
+		past.Archive,
+		past.Limits,
 		uint64(s.clock),
 		uint64(s.leases.lastID),
 		s.leases.sum,
@@ -500,7 +459,7 @@ func (s *State) Hash() uint64 {
 		s.idempotency.tombstoneSum,
 		s.tokens.sum,
 		hashOf(&s.leases.epochs),
-		s.tokens.credentialChanges+s.timeline.sum+(s.tokens.revision<<32),
+		s.tokens.credentialChanges+past.Times+(s.tokens.revision<<32),
 	)
 	if s.tokens.required {
 		h = codec.Fold(h, 1)

@@ -9,9 +9,8 @@ import (
 )
 
 // Revisions have approximate times, so that people can find the moment before a mistake. A time comes from the clock of
-// the member that received the write (Command.Wall), and is part of the replicated state, but does not affect the
-// outcome of any command. The state records the first revision of each second, and keeps it as long as the history
-// does.
+// the member that received the write (kv.Command.Wall), and is part of the replicated state, but does not affect the
+// outcome of any command. The history records the first revision of each second.
 const (
 	maxMarks = 610_000 // more than the seconds in a week; beyond this, the oldest revisions lose their times
 
@@ -34,7 +33,7 @@ func (m *mark) code(c *codec.Coder) {
 
 func (m mark) hash() uint64 { return codec.Fold(0, uint64(m.revision), uint64(m.second)) }
 
-// timeline holds the marks in ascending order of revision. Like history.events, they are only appended to.
+// timeline holds the marks in ascending order of revision. Like contents.events, they are only appended to.
 type timeline struct {
 	marks []mark
 	sum   uint64 // of mark.hash, modulo 2^64
@@ -45,15 +44,14 @@ func (t *timeline) add(m mark) {
 	t.sum += m.hash()
 }
 
-// recordTime records the time of a command that found the state at revision before, and drops the marks that only
-// describe revisions before the oldest one that can be read.
-func (s *State) recordTime(c *Command, before int64) {
-	t := &s.timeline
-	second := max(c.Wall, c.Advance.Wall) / 1000
-	if s.revision > before && second > 0 && t.needsMark(second) {
-		t.add(mark{revision: before + 1, second: second})
+// SetTime records when a new revision was created, and with it all later ones up to the next call. second is a Unix
+// time, or 0 if the time is unknown.
+func (r *Recorder) SetTime(revision, second int64) {
+	t := &r.timeline
+	if second > 0 && t.needsMark(second) {
+		t.add(mark{revision: revision, second: second})
+		t.trim(r.compacted)
 	}
-	t.trim(s.history.compacted)
 }
 
 // needsMark reports whether a revision that is created in the given second cannot share the latest mark.
@@ -79,28 +77,28 @@ func (t *timeline) trim(compacted int64) {
 
 // Time returns the second in which a revision was created, or the zero time if that is unknown.
 func (h History) Time(revision int64) time.Time {
-	i := sort.Search(len(h.marks), func(i int) bool { return h.marks[i].revision > revision })
+	i := sort.Search(len(h.timeline.marks), func(i int) bool { return h.timeline.marks[i].revision > revision })
 	if i == 0 {
 		return time.Time{}
 	}
-	return time.Unix(h.marks[i-1].second, 0).UTC()
+	return time.Unix(h.timeline.marks[i-1].second, 0).UTC()
 }
 
 // FirstTime returns the time of the oldest revision that has one, or the zero time.
 func (h History) FirstTime() time.Time {
-	if len(h.marks) == 0 {
+	if len(h.timeline.marks) == 0 {
 		return time.Time{}
 	}
-	return h.Time(h.marks[0].revision)
+	return h.Time(h.timeline.marks[0].revision)
 }
 
 // OlderThan returns the latest revision up to which all revisions were created before t, or 0 if there is none. Unlike
 // RevisionAt, it is not misled by a single time from a clock that is far behind.
 func (h History) OlderThan(t time.Time) int64 {
-	if len(h.marks) == 0 {
+	if len(h.timeline.marks) == 0 {
 		return 0
 	}
-	for i, m := range h.marks {
+	for i, m := range h.timeline.marks {
 		if m.second < t.Unix() {
 			continue
 		}
@@ -116,7 +114,7 @@ func (h History) OlderThan(t time.Time) int64 {
 // not reach back that far.
 func (h History) RevisionAt(t time.Time) int64 {
 	revision := h.revision
-	for _, m := range slices.Backward(h.marks) {
+	for _, m := range slices.Backward(h.timeline.marks) {
 		if m.second < t.Unix() {
 			return revision
 		}

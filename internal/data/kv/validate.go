@@ -138,7 +138,7 @@ func validateHistoryLimits(c Command) error {
 	if c.Limits == nil {
 		return errors.New("the limits are missing")
 	}
-	return c.Limits.validate()
+	return c.Limits.Validate()
 }
 
 func validateCreateToken(c Command) error {

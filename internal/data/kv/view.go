@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"slices"
 	"strings"
 
 	"pontoon/internal/data/record"
@@ -33,13 +32,14 @@ type View struct {
 // View returns the store at a revision, or at the current one if revision is 0. The error wraps
 // ErrCompacted or ErrFuture.
 func (s *State) View(revision int64) (*View, error) {
+	compacted := s.history.Retention().Compacted
 	switch {
 	case revision == 0:
 		revision = s.revision
 	case revision > s.revision:
 		return nil, fmt.Errorf("revision %d is newer than the latest, %d: %w", revision, s.revision, ErrFuture)
-	case revision < s.history.compacted:
-		return nil, fmt.Errorf("revision %d is older than %d: %w", revision, s.history.compacted, ErrCompacted)
+	case revision < compacted:
+		return nil, fmt.Errorf("revision %d is older than %d: %w", revision, compacted, ErrCompacted)
 	}
 	return &View{state: s, revision: revision, items: s.items, ready: revision == s.revision}, nil
 }
@@ -60,8 +60,7 @@ func (v *View) Get(key string) (record.Entry, bool) {
 // prepare is Prepare without interruption.
 func (v *View) prepare() { _ = v.Prepare(func() error { return nil }) }
 
-// Prepare computes the entries at an older revision: it copies the current ones, undoes the later events that are not
-// in the archive, and restores each key that has changed in a later block of the archive. All reads call it if
+// Prepare computes the entries at an older revision, by rewinding a copy of the current ones. All reads call it if
 // necessary. It counts as a write to the State. It calls stop regularly; if stop returns an error, Prepare returns it,
 // and the View remains unprepared.
 func (v *View) Prepare(stop func() error) error {
@@ -70,42 +69,23 @@ func (v *View) Prepare(stop func() error) error {
 	}
 
 	items := v.state.items.clone()
-	history := v.state.History()
-	restored := 0
-	// restore gives a key the record r, or deletes the key if there is none. key is any record with that key.
-	restore := func(key, r record.Record) error {
-		restored++
-		if restored%stopEvery == 1 {
+	steps := 0
+	for step := range v.state.History().Rewind(v.revision) {
+		if steps%stopEvery == 0 {
 			if err := stop(); err != nil {
 				return err
 			}
 		}
-		if r != record.None {
-			items.Set(r)
+		steps++
+
+		if step.Delete {
+			items.Delete(step.Record)
 		} else {
-			items.Delete(key)
+			items.Set(step.Record)
 		}
-		return nil
-	}
-
-	for _, e := range slices.Backward(history.recent(v.revision + 1)) {
-		if err := restore(e.next, e.prev); err != nil {
-			return err
-		}
-	}
-
-	oldest := history.archive.find(v.revision + 1)
-	for i := history.archive.len() - 1; i >= oldest; i-- {
-		b := history.archive.block(i)
-		for key, at := range b.changedAfter(v.revision) {
-			r := b.recordAfter(key, at)
-			if r != b.bases[key] {
-				v.rebuilt.total += len(r)
-				v.rebuilt.largest = max(v.rebuilt.largest, len(r))
-			}
-			if err := restore(b.bases[key], r); err != nil {
-				return err
-			}
+		if step.Rebuilt {
+			v.rebuilt.total += len(step.Record)
+			v.rebuilt.largest = max(v.rebuilt.largest, len(step.Record))
 		}
 	}
 
@@ -121,16 +101,12 @@ func (v *View) Rebuilt(n int) int64 { return int64(min(v.rebuilt.total, n*v.rebu
 
 // WithoutHistory returns a copy of a prepared view that does not keep the history in memory. Its State must not be
 // changed, or asked for its history.
-func (v *View) WithoutHistory() *View { return v.withHistory(history{}) }
+func (v *View) WithoutHistory() *View { return v.withHistory(Recorder{}) }
 
 // WithLaterHistory is like WithoutHistory, but the events after the view's revision can still be read.
-func (v *View) WithLaterHistory() *View {
-	h := v.state.history
-	h.archive.drop(v.revision)
-	return v.withHistory(h)
-}
+func (v *View) WithLaterHistory() *View { return v.withHistory(v.state.history.CloneAfter(v.revision)) }
 
-func (v *View) withHistory(h history) *View {
+func (v *View) withHistory(h Recorder) *View {
 	state := *v.state
 	state.history = h
 	detached := *v

@@ -1,0 +1,98 @@
+package kv
+
+import (
+	"iter"
+	"slices"
+	"sort"
+	"unsafe"
+
+	"pontoon/internal/data/record"
+)
+
+// Changes are the events of one revision, sorted by key. They share the memory of the history, and
+// need much less of it than a slice of Event.
+type Changes struct{ events []event }
+
+// Revisions returns the changes of each revision from the given one on, in ascending order. Like
+// Events, it skips revisions up to Compacted.
+func (h History) Revisions(from int64) iter.Seq[Changes] {
+	return func(yield func(Changes) bool) {
+		var last Changes
+		for b, e := range h.archived(from) {
+			if last.Len() > 0 && last.Revision() < e.revision {
+				if !yield(last) {
+					return
+				}
+				last = Changes{}
+			}
+			last.events = append(last.events, *b.unpack(e))
+		}
+		if last.Len() > 0 && !yield(last) {
+			return
+		}
+
+		for events := h.recent(from); len(events) > 0; {
+			n := 1
+			for n < len(events) && events[n].revision == events[0].revision {
+				n++
+			}
+			if !yield(Changes{events[:n:n]}) {
+				return
+			}
+			events = events[n:]
+		}
+	}
+}
+
+// Revision returns the revision of the changes. There must be at least one.
+func (c Changes) Revision() int64 { return c.events[0].revision }
+
+// Len returns the number of events.
+func (c Changes) Len() int { return len(c.events) }
+
+// Bytes returns how much memory the changes keep in use, including both the old and the new entries.
+func (c Changes) Bytes() (size int64) {
+	for i := range c.events {
+		size += int64(unsafe.Sizeof(event{})) + int64(len(c.events[i].prev)+len(c.events[i].next))
+	}
+	return size
+}
+
+// In returns the changes of keys in the span. It takes logarithmic time.
+func (c Changes) In(span record.Span) Changes {
+	start := sort.Search(len(c.events), func(i int) bool { return c.events[i].key() >= span.Start })
+	events := c.events[start:]
+	end := sort.Search(len(events), func(i int) bool { return !span.Contains(events[i].key()) })
+	return Changes{events[:end]}
+}
+
+// Split separates puts from deletes.
+func (c Changes) Split() (puts, deletes Changes) {
+	for _, e := range c.events {
+		if e.next != record.None {
+			puts.events = append(puts.events, e)
+		}
+	}
+	switch puts.Len() {
+	case 0:
+		return puts, c
+	case c.Len():
+		return c, deletes
+	}
+	isPut := func(e event) bool { return e.next != record.None }
+	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), isPut)}
+}
+
+// Clone returns a copy that does not keep other revisions in memory.
+func (c Changes) Clone() Changes { return Changes{slices.Clone(c.events)} }
+
+// Events returns all events.
+func (c Changes) Events() iter.Seq[Event] {
+	return func(yield func(Event) bool) {
+		for i := range c.events {
+			if !yield(c.events[i].event()) {
+				return
+			}
+		}
+	}
+}
