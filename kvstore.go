@@ -15,6 +15,7 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/record"
@@ -350,9 +351,9 @@ func (s *kvstore) Read(ctx context.Context, o frontend.ReadOptions, whole bool, 
 }
 
 // History returns the changes that are still retained.
-func (s *kvstore) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
+func (s *kvstore) History(ctx context.Context, o frontend.ReadOptions) (history.History, error) {
 	if err := s.Sync(ctx, o); err != nil {
-		return kv.History{}, err
+		return history.History{}, err
 	}
 	return s.data.History(), nil
 }

@@ -26,6 +26,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
@@ -502,7 +503,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 
 // shortenHistory limits the history of an idleStore, so that a few large values make it drop its oldest changes.
 func shortenHistory(s *kvstore) {
-	limit := kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 4 << 20, Recent: 4 << 20}}
+	limit := kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 4 << 20, Recent: 4 << 20}}
 	s.data.State.Apply(s.data.State.Applied()+1, &kv.Batch{Commands: []kv.Command{limit}}, nil)
 }
 
@@ -535,7 +536,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 
 			busy := lockHub(t, &s.state.Watches)
 			var w *watch.Watcher
-			var h kv.History
+			var h history.History
 			var v *kv.View
 			var err error
 			done := make(chan struct{})

@@ -13,6 +13,7 @@ import (
 	"testing/cryptotest"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/testing/effort"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -248,9 +249,9 @@ func (n *simNode) Read(o frontend.ReadOptions, whole bool, f func(*kv.View) erro
 	return n.store.Read(context.Background(), o, whole, f)
 }
 
-func (n *simNode) Subscribe(f watch.Filter) (*watch.Watcher, kv.History, error) {
-	w, history, _, err := n.store.Subscribe(f, false)
-	return w, history, err
+func (n *simNode) Subscribe(f watch.Filter) (*watch.Watcher, history.History, error) {
+	w, h, _, err := n.store.Subscribe(f, false)
+	return w, h, err
 }
 
 func (n *simNode) FanOut(next uint64) uint64 { return n.store.FanOut(next) }

@@ -20,6 +20,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
@@ -39,12 +40,12 @@ type Store interface {
 	// Read calls f with the state that o selects. Without whole, f blocks writers, so it must be short, such as one
 	// page. With whole, f may take a long time, because it reads a copy-on-write clone.
 	Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error
-	History(ctx context.Context, o ReadOptions) (kv.History, error)
+	History(ctx context.Context, o ReadOptions) (history.History, error)
 	// Leases returns up to limit leases, ordered by ID and starting at from, and whether there are more.
 	Leases(ctx context.Context, from int64, limit int, o ReadOptions) (page []replica.LeaseInfo, more bool, err error)
 	// Subscribe starts a watch at the current local state: the watcher receives all revisions after that of the
 	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
-	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
+	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error)
 	// Unavailable returns why clients should use another member, or nil, and a channel that is closed when that
 	// may have changed. The other methods check this themselves, but the caller must end its watches unless the client
 	// accepts stale data.

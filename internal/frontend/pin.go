@@ -9,7 +9,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
 	"pontoon/internal/base/space"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 )
 
 // pinCheckInterval is the interval at which a Pin is checked. Most pins are released before their first check.
@@ -27,7 +27,7 @@ const abortGrace = time.Second
 // conditions hold:
 //
 //   - The live heap is close to Limits.MaxHeap, at which the member rejects writes.
-//   - The store has released records that were current while the request was waiting (kv.History.Released). Otherwise,
+//   - The store has released records that were current while the request was waiting (history.History.Released). Otherwise,
 //     aborting the request would free next to nothing.
 //
 // A snapshot from the leader replaces all data at once. While it is being loaded, a request is aborted unless two
@@ -123,7 +123,7 @@ func (p *Pin) check() {
 }
 
 // mustAbort applies the rules in the documentation of Pin to the result of Store.History.
-func (p *Pin) mustAbort(since int64, now kv.History, err error) bool {
+func (p *Pin) mustAbort(since int64, now history.History, err error) bool {
 	if errors.Is(err, errs.ReadTimeout) { // a snapshot is being loaded
 		return 2*host.LiveHeap() > p.limits.MaxHeap
 	}

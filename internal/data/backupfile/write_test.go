@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -13,7 +14,7 @@ import (
 // A lease from --initial-data has no expiry time until the lease clock advances. It can still be backed up.
 func TestExportBeforeFirstTick(t *testing.T) {
 	l := kv.NewLoader(0)
-	e := kv.Event{Revision: 2, Entry: record.Entry{Key: "k", CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}}
+	e := history.Event{Revision: 2, Entry: record.Entry{Key: "k", CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}}
 	if err := errors.Join(l.AddLease(7, time.Hour), l.Add(&e)); err != nil {
 		t.Fatal(err)
 	}

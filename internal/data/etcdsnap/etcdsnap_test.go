@@ -20,6 +20,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
@@ -41,7 +42,7 @@ func applyRandom(s *kv.State, r *rand.Rand) {
 	lease := int64(0)
 	key := func() string { return fmt.Sprint("key", r.IntN(10)) }
 	if r.IntN(2) == 0 { // so short that most changes are in the archive
-		limits := &kv.HistoryLimits{Total: 1 << 30, Recent: 600}
+		limits := &history.Limits{Total: 1 << 30, Recent: 600}
 		s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLimitHistory, Limits: limits}}}, nil)
 	}
 	for i := range r.IntN(600) {
@@ -119,8 +120,8 @@ func entries(t *testing.T, s *kv.State, revision int64) (all []record.Entry) {
 	return all
 }
 
-func events(s *kv.State, from int64) (all []kv.Event) {
-	s.History().Events(from, func(e kv.Event) bool {
+func events(s *kv.State, from int64) (all []history.Event) {
+	s.History().Events(from, func(e history.Event) bool {
 		all = append(all, e)
 		return true
 	})
@@ -180,7 +181,7 @@ func TestRoundTrip(t *testing.T) {
 // A file omits the archived changes that are more than ten minutes older than the latest one.
 func TestOldChangesAreOmitted(t *testing.T) {
 	old := kv.NewClusterState()
-	commands := []kv.Command{{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 1 << 30, Recent: 100}}}
+	commands := []kv.Command{{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 1 << 30, Recent: 100}}}
 	for minute := range int64(30) { // revisions 2 to 31
 		commands = append(commands, kv.Command{Op: kv.OpPut, Key: "key", Wall: (minute + 1) * 60_000})
 	}
@@ -197,7 +198,7 @@ func TestOldChangesAreOmitted(t *testing.T) {
 // etcdutl determines the revision from the last record, even if the last revisions have no changes.
 func TestLastRecord(t *testing.T) {
 	s := kv.NewClusterState()
-	noHistory := kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}}
+	noHistory := kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{}}
 	for _, c := range []kv.Command{noHistory, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpBumpRevision, Revision: 10}} {
 		s.Apply(1, &kv.Batch{Commands: []kv.Command{c}}, nil)
 		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{ReadOnly: true})

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/lease/leasepb"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -271,7 +272,7 @@ func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
 		return fmt.Errorf("key %.100q is damaged; use the data of another etcd member", e.Key)
 	}
-	if err := loader.Add(&kv.Event{Revision: revision, Deleted: deleted, Entry: e}); err != nil {
+	if err := loader.Add(&history.Event{Revision: revision, Deleted: deleted, Entry: e}); err != nil {
 		return fmt.Errorf("key %.100q: %w; first delete it in etcd, and compact the history", e.Key, err)
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/lease/leasepb"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -68,10 +69,10 @@ const maxAge = 10 * time.Minute
 // It excludes everything before a transaction that deleted and re-created a key. Without a tombstone, etcd would
 // continue the versions of the deleted key. With a tombstone at the same revision as the put, etcd would lose the put
 // in a compaction to this revision, and crash when the key is read.
-func startOf(h kv.History, stop func() error) (start int64, err error) {
+func startOf(h history.History, stop func() error) (start int64, err error) {
 	tooOld := min(h.Released(), h.OlderThan(h.Time(h.Revision()).Add(-maxAge)))
 	start = max(h.Compacted(), tooOld, 1) // revision 1 is the first one, and has no keys
-	h.Events(start+1, func(e kv.Event) bool {
+	h.Events(start+1, func(e history.Event) bool {
 		recreated := e.Entry.Version == 1 && e.Prev.ModRevision != 0
 		if recreated {
 			start = e.Revision
@@ -124,8 +125,8 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		e, _ := f.start.Get(f.order[i].key)
 		w.addChange(&e, false)
 	}
-	newValues := func(kv.Event, int) (next, prev bool) { return true, false }
-	s.History().Scan(start+1, newValues, func(e kv.Event) bool {
+	newValues := func(history.Event, int) (next, prev bool) { return true, false }
+	s.History().Scan(start+1, newValues, func(e history.Event) bool {
 		w.addChange(&e.Entry, e.Deleted)
 		return w.err == nil
 	})

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/history"
 )
 
 // Each revision keeps its author in the list, in the archive, in a snapshot, and when earlier revisions are erased.
@@ -25,7 +27,7 @@ func TestAuthors(t *testing.T) {
 	apply(t, s, advanceClock(0, 0, 9))
 	apply(t, s, advanceClock(5000, 0, 9))
 	want := []string{
-		"8 " + AuthorExpiry + " -expired", "7 root expired", "6 app -revoked", "5 root revoked",
+		"8 " + history.AuthorExpiry + " -expired", "7 root expired", "6 app -revoked", "5 root revoked",
 		"4 app -b -c", "3 app b c", "2 " + AnonymousName + " -a", "1 root a",
 	}
 
@@ -48,7 +50,7 @@ func TestAuthors(t *testing.T) {
 }
 
 // describeRevisions returns the number, the author and the keys of each revision, newest first.
-func describeRevisions(h History) (all []string) {
+func describeRevisions(h history.History) (all []string) {
 	for r := range h.Backward(h.Revision()) {
 		text := fmt.Sprint(r.Number, " ", r.Author)
 		for _, c := range r.Changes {
@@ -65,7 +67,7 @@ func describeRevisions(h History) (all []string) {
 
 // Members that disagree about an author have different hashes.
 func TestHashCoversAuthors(t *testing.T) {
-	for _, recent := range []int64{0, MaxRecentBytes} {
+	for _, recent := range []int64{0, history.MaxRecentBytes} {
 		hash := func(principal string) uint64 {
 			s := NewState()
 			apply(t, s, limitHistory(unlimited, recent), Command{Op: OpPut, Key: "k", By: principal})

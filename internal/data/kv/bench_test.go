@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -411,12 +412,12 @@ func BenchmarkHistory(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
 			h := s.History()
-			h.Events(h.Revision()-99, func(Event) bool { return true })
+			h.Events(h.Revision()-99, func(history.Event) bool { return true })
 		}
 	})
 	b.Run("back", func(b *testing.B) {
 		for b.Loop() {
-			s.History().KeyEvents("absent", func(Event) bool { return true })
+			s.History().KeyEvents("absent", func(history.Event) bool { return true })
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -25,7 +26,6 @@ func full(t testing.TB) *State {
 
 // TestCheckDetectsDamage causes damage that no command can cause.
 func TestCheckDetectsDamage(t *testing.T) {
-	last := func(s *State) *event { return &s.history.events[len(s.history.events)-1] }
 	for name, damage := range map[string]func(*State){
 		"bytes":         func(s *State) { s.bytes++ },
 		"hash sum":      func(s *State) { s.sum++ },
@@ -43,21 +43,12 @@ func TestCheckDetectsDamage(t *testing.T) {
 		"missing attachment":          func(s *State) { s.leases.keys.PopMin() },
 		"attachment without an entry": func(s *State) { s.leases.keys.Set(attachment{1, "x"}) },
 		"orphans":                     func(s *State) { s.leases.orphans = []int64{1} },
-		"event hash":                  func(s *State) { last(s).hash++ },
-		"event sum":                   func(s *State) { s.history.sum++ },
-		"event size":                  func(s *State) { s.history.size++ },
-		"event revision":              func(s *State) { last(s).revision++ },
-		"wrong next record":           func(s *State) { last(s).next = s.history.events[0].next },
-		"missing first event":         func(s *State) { s.history.events = s.history.events[1:] },
 		"result hash":                 func(s *State) { s.idempotency.sum++ },
 		"result bytes":                func(s *State) { s.idempotency.bytes++ },
 		"result without timer":        func(s *State) { s.idempotency.due.running.PopMin() },
 		"timer without result":        func(s *State) { s.idempotency.due.add("x", 0, 3) },
 		"tombstone hash":              func(s *State) { s.idempotency.tombstoneSum++ },
 		"tombstone not in the set":    func(s *State) { s.idempotency.tombstoneSet = newSortedMap[uint64, struct{}]() },
-		"block hash":                  func(s *State) { s.history.archive.sum++ },
-		"archive size":                func(s *State) { s.history.archive.size++ },
-		"block size":                  func(s *State) { s.history.archive.last.eventBytes++ },
 		"extra tombstone in the set":  func(s *State) { s.idempotency.tombstoneSet.Set(3, struct{}{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -84,7 +75,6 @@ func TestHashCoversAllParts(t *testing.T) {
 		"wall clock":       func(s *State) { apply(t, s, Command{Op: OpKeepAlive, Lease: 1, Wall: 1}) },
 		"TTL":              func(s *State) { apply(t, s, Command{Op: OpKeepAlive, Lease: 1, TTL: time.Hour}) },
 		"lease":            func(s *State) { apply(t, s, grant(time.Second, 0)) },
-		"history":          func(s *State) { s.history.remove(s.history.events[0].revision) },
 		"result":           func(s *State) { apply(t, s, idempotent("more", del("none"))) },
 		"fingerprint": func(s *State) {
 			c := idempotent("more", del("none"))
@@ -96,14 +86,10 @@ func TestHashCoversAllParts(t *testing.T) {
 		"later result":          func(s *State) { s.SetApplied(9); apply(t, s, idempotent("more", del("none"))) },
 		"tombstone":             func(s *State) { s.idempotency.addTombstone(3) },
 		"revision":              func(s *State) { s.revision++ },
-		"oldest":                func(s *State) { s.history.oldest++ },
-		"compacted":             func(s *State) { s.history.compacted++ },
-		"total limit":           func(s *State) { s.history.limits.Total++ },
-		"recent limit":          func(s *State) { s.history.limits.Recent++ },
-		"peak of a block":       func(s *State) { s.history.archive.last.peakData++ },
-		"base record":           func(s *State) { s.history.archive.block(0).sum++ },
-		"totals of a block":     func(s *State) { s.history.archive.last.baseBytes++ },
-		"event in a block":      func(s *State) { _, _ = s.history.archive.last.tailSum.Write([]byte{0}) },
+		"oldest":                func(s *State) { s.history.Compact(1) },
+		"compacted":             func(s *State) { s.history.Drop(1) },
+		"history limits":        func(s *State) { s.history.SetLimits(history.DefaultLimits) },
+		"time":                  func(s *State) { s.history.SetTime(s.revision, 1000) },
 	} {
 		s := full(t)
 		change(s)
@@ -121,7 +107,7 @@ func TestHashCoversAllParts(t *testing.T) {
 // Only values that never decrease are reset by hand.
 func TestHashAfterCleanup(t *testing.T) {
 	s := NewState()
-	s.history.limits = HistoryLimits{}
+	s.history.SetLimits(history.Limits{})
 	apply(t, s, put("a", "1"))
 	plain := s.Hash()
 	apply(t, s, grant(time.Second, 0), idempotent("id", del("none")))

@@ -19,6 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -146,7 +147,7 @@ func TestGoldenBatch(t *testing.T) {
 		"batch-v1.hex": goldenBatch(), "batch-v1-ops.hex": goldenOps(),
 		"batch-v1-raise.hex": {Commands: []Command{{Op: OpBumpRevision, Revision: 1 << 60, Lease: 1 << 53}}},
 		"batch-v1-history.hex": {Commands: []Command{
-			limitHistory(1<<60, MaxRecentBytes), dropThrough(300), {Op: OpEraseHistory},
+			limitHistory(1<<60, history.MaxRecentBytes), dropThrough(300), {Op: OpEraseHistory},
 		}},
 		"batch-v1-update.hex": {Commands: []Command{
 			{Op: OpUpdateToken, Key: "app", Update: &Update{

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -44,12 +45,12 @@ type Command struct {
 	// operation.noSender). Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
 
-	Checksum *Checksum      // OpChecksum
-	Revision int64          // OpBumpRevision, OpCompact, OpDropHistory: from 0 to 2^60
-	Limits   *HistoryLimits // OpLimitHistory
-	Token    *Token         // OpCreateToken
-	Update   *Update        // OpUpdateToken
-	Auth     *AuthChange    // OpAuth
+	Checksum *Checksum       // OpChecksum
+	Revision int64           // OpBumpRevision, OpCompact, OpDropHistory: from 0 to 2^60
+	Limits   *history.Limits // OpLimitHistory
+	Token    *Token          // OpCreateToken
+	Update   *Update         // OpUpdateToken
+	Auth     *AuthChange     // OpAuth
 
 	Saved []SavedToken // OpRestoreTokens
 

@@ -12,6 +12,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -160,16 +161,13 @@ func TestWriteSnapshotDetectsFlippedBits(t *testing.T) {
 func detectFlippedBits(t *testing.T, s *State) {
 	var memory [][]byte
 	s.items.Scan(func(r record.Record) bool { memory = append(memory, r.Bytes()); return true })
-	for _, e := range s.history.events {
-		memory = append(memory, e.prev.Bytes())
-	}
-	for i := range s.history.archive.len() {
-		block := s.history.archive.block(i)
-		memory = append(memory, block.tail.events)
-		for _, r := range block.bases {
-			memory = append(memory, r.Bytes())
+	h := s.History()
+	h.Events(0, func(e history.Event) bool {
+		if e.Revision > h.Released() || e.Prev.Version == 1 { // the archive returns copies of later versions
+			memory = append(memory, e.Prev.Value)
 		}
-	}
+		return true
+	})
 	write := func() (err error) {
 		defer func() {
 			if p := recover(); p != nil { // the record cannot be decoded any more

@@ -5,6 +5,9 @@
 // no I/O except with the readers and writers that it is given. All that it knows about raft is the
 // index of log entries.
 //
+// It builds on three packages that follow the same rules: codec (the binary encoding), record (entries and spans) and
+// history (past changes).
+//
 // # Concepts
 //
 // A Command is one request to change the state. A Batch is the content of one log entry: commands,
@@ -14,9 +17,8 @@
 // snapshot is the state in a file.
 //
 // The revision is one counter for the whole store. Every command that changes something increases
-// it; deleting a key that does not exist changes nothing. An Event is the change of one key at one
-// revision. The History has the latest events, within limits. A View is the store at one revision
-// that the history still covers.
+// it; deleting a key that does not exist changes nothing. The history has the latest changes, within
+// limits. A View is the store at one revision that the history still covers.
 //
 // Keys can be attached to a Lease, and are deleted when it ends. Only clock advances bring time into the
 // state: these commands move its clock forward, start new leases, and end those that are due.
@@ -34,13 +36,11 @@
 //	rights.go       which commands a token may send
 //	limits.go       the quotas of tokens
 //	subject.go      what the audit log records about a command
-//	record.go       the format of an entry in memory
-//	history.go      the events; times.go has their times, and archive.go and block.go compress them
-//	retention.go    how many events are kept
-//	authors.go      who made a change
+//	records.go      the tree of the current entries
+//	history.go      the commands that shorten the history
 //	view.go         reads
 //	timers.go       the deadlines of leases, tokens and stored results
-//	snapshot.go     the format of snapshots; savedarchive.go has the parts for the archive
+//	snapshot.go     the format of snapshots
 //	digest.go       how replicas compare their states
 //	load.go         creates a state from the data of another store
 //

@@ -1,218 +1,85 @@
 package kv
 
 import (
-	"cmp"
-	"iter"
-	"slices"
+	"unique"
 
-	"pontoon/internal/data/record"
+	"pontoon/internal/data/history"
 )
 
-// contents is what a Recorder changes and a History reads: the latest events, in ascending order of revision and key.
-// They are complete for all revisions after compacted.
-type contents struct {
-	archive archive // the events before the first one of events, and possibly some up to compacted
-	// events is only appended to, and elements never change. So a History or a clone that shares
-	// the slice is not affected by later changes.
-	events      []event
-	compacted   int64  // the latest revision that was dropped
-	oldest      int64  // the revision of the latest compaction by a client of etcd's API; see History.Oldest
-	size        int64  // sum of event.size
-	trimmedSize int64  // the same for dropped events that are still in memory, before events[0]
-	sum         uint64 // of event.hash, modulo 2^64
-	limits      HistoryLimits
-	timeline    timeline // when the revisions were created
+// This file connects the state to its history, and has the commands that shorten the history.
 
-	shortened, shortenedForDisk bool // see History.Shortened
-}
+// History returns the current history in constant time.
+func (s *State) History() history.History { return s.history.History(s.revision, s.Memory()) }
 
-// bytes returns the memory that the events use, including those in the archive.
-func (c *contents) bytes() int64 { return c.size + c.archive.bytes() }
-
-// History is the history at one moment. It is not affected by later changes of its Recorder, and is safe for concurrent
-// use.
-type History struct {
-	contents // a copy that is only read
-	revision int64
-	data     int64 // the size of the data
-}
-
-// Revision returns the latest revision.
-func (h History) Revision() int64 { return h.revision }
-
-// Compacted returns the latest revision whose events were dropped, or 0 if there is none. All later
-// events are available, and Rewind can go back to this revision.
-func (h History) Compacted() int64 { return h.compacted }
-
-// Bytes returns the memory that the history uses.
-func (h History) Bytes() int64 { return h.bytes() }
-
-// Oldest returns the compacted revision in etcd's sense, which is the oldest one that its API may read, or 0 if there
-// was no compaction. A client's compaction (Recorder.Compact) raises it without dropping any events. Otherwise, it is
-// the oldest revision with events.
-//
-// It equals Compacted if only the entries of that revision are known: after kv.OpEraseHistory, and in a state from an etcd
-// snapshot, where some versions of etcd omit the deletions, and all omit the previous values.
-func (h History) Oldest() int64 {
-	if h.oldest >= h.compacted {
-		return h.oldest
+// author returns the author of the revisions that a client's command creates.
+func (c *Command) author() string {
+	switch c.By {
+	case "":
+		return history.AuthorRoot
+	case Anonymous:
+		return AnonymousName
 	}
-	return h.compacted + 1
+	return unique.Make(nameOf(c.By)).Value() // a copy that all events share
 }
 
-// ForEtcd returns the history as etcd's API shows it, in which Compacted includes what clients have compacted.
-func (h History) ForEtcd() History {
-	h.compacted = max(h.compacted, h.oldest-1)
-	return h
-}
-
-// Released returns the latest revision whose events were dropped or archived. The state no longer keeps the records
-// that these events have replaced, except for the base records of the archive.
-func (h History) Released() int64 { return max(h.compacted, h.archive.last.last) }
-
-// recent returns the events from a revision on that are not in the archive.
-func (h *History) recent(from int64) []event {
-	i, _ := slices.BinarySearchFunc(h.events, max(from, h.compacted+1), func(e event, from int64) int {
-		return cmp.Compare(e.revision, from)
-	})
-	return h.events[i:]
-}
-
-// archived returns the events in the archive from a revision on.
-func (h *History) archived(from int64) iter.Seq2[*block, packedEvent] {
-	return h.archive.from(max(from, h.compacted+1))
-}
-
-// Events calls f for each event from a revision on, in ascending order of revision and key, until f
-// returns false. It skips events up to Compacted without an error, so the caller must check this
-// first.
-func (h History) Events(from int64, f func(Event) bool) {
-	for b, e := range h.archived(from) {
-		if !f(b.unpack(e).event()) {
+// trimHistory archives and drops events until the history meets its limits. dataBefore is the result of Memory before
+// the command.
+func (s *State) trimHistory(dataBefore int64) {
+	s.history.Archive(dataBefore)
+	for {
+		to, overflows := s.history.Overflow(s.Memory())
+		if !overflows {
 			return
 		}
-	}
-	h.recentEvents(from, f)
-}
-
-// Expand decides which values of an archived event are rebuilt: the new entry, and the previous one. A few bytes in the
-// archive can stand for a large value, so rebuilding values accounts for most of a scan's time and memory. e has only
-// its revision, key and type, and size is an upper bound on the length of each value.
-type Expand func(e Event, size int) (next, prev bool)
-
-// Scan is like Events, but an archived event has only the entries that expand asks for, and their values are valid only
-// until f returns. It allocates one buffer for the new values, and one for the previous ones.
-func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
-	var nextBuffer, prevBuffer []byte
-	for b, packed := range h.archived(from) {
-		base := b.bases[packed.key]
-		e := Event{Revision: packed.revision, Deleted: packed.deleted}
-		e.Entry.Key = base.Key()
-		e.Entry.ModRevision = packed.revision
-
-		before := b.version(packed.key, packed.prev)
-		maxSize := len(base) + max(len(packed.difference), len(before.difference))
-		next, prev := expand(e, maxSize)
-		if next && !packed.deleted {
-			e.Entry = b.entryAfter(packed, &nextBuffer)
-		}
-		if prev && !before.deleted {
-			e.Prev = b.entryAfter(before, &prevBuffer)
-		}
-		if !f(e) {
-			return
-		}
-	}
-	h.recentEvents(from, f)
-}
-
-func (h *History) recentEvents(from int64, f func(Event) bool) {
-	for _, e := range h.recent(from) {
-		if !f(e.event()) {
-			return
-		}
+		s.announceDrop(to)
+		s.history.Shorten(to)
 	}
 }
 
-// KeyEvents calls f for each event of one key, newest first, until f returns false.
-func (h History) KeyEvents(key string, f func(Event) bool) {
-	recent := h.recent(0)
-	for i := len(recent) - 1; i >= 0; i-- {
-		if e := &recent[i]; e.key() == key && !f(e.event()) {
-			return
-		}
-	}
-	for i := h.archive.len() - 1; i >= 0; i-- {
-		b := h.archive.block(i)
-		first, last, ok := b.ofKey(key, h.compacted+1)
-		if !ok {
-			continue
-		}
-		for at := last; at >= first; {
-			e, _ := b.read(at)
-			if !f(b.unpack(e).event()) {
-				return
-			}
-			at = e.prev
-		}
+// dropThrough drops all revisions up to the given one.
+func (s *State) dropThrough(to int64) {
+	s.announceDrop(to)
+	s.history.Drop(to)
+}
+
+// announceDrop calls the BeforeDrop hook.
+func (s *State) announceDrop(to int64) {
+	if s.beforeDrop != nil {
+		s.beforeDrop(s.History(), to)
 	}
 }
 
-// Before returns the entry that a key had at revision, if the key has changed since, without
-// Expires. It returns false if the key did not exist then, or has not changed. revision must be at
-// least Compacted. Before reads all events after revision.
-func (h History) Before(key string, revision int64) (record.Entry, bool) {
-	for i := h.archive.find(revision + 1); i < h.archive.len(); i++ {
-		b := h.archive.block(i)
-		if first, _, ok := b.ofKey(key, revision+1); ok {
-			e, _ := b.read(first)
-			prev := b.recordAfter(e.key, e.prev)
-			return prev.Entry(), prev != record.None
-		}
-	}
-	for _, e := range h.recent(revision + 1) {
-		if e.key() == key {
-			return e.prev.Entry(), e.prev != record.None
-		}
-	}
-	return record.Entry{}, false
+// BeforeDrop makes the state call f before its history drops all revisions up to to. h still has
+// them, so a slow reader can copy those that it has yet to read. f must not use the state. Clones of
+// the state do not call it.
+func (s *State) BeforeDrop(f func(h history.History, to int64)) { s.beforeDrop = f }
+
+// limitHistory sets the limits of the history. applyCommand then enforces them.
+func (s *State) limitHistory(c *Command, _ uint64) Result {
+	s.history.SetLimits(*c.Limits)
+	return Result{Revision: s.revision}
 }
 
-// Step is one step of Rewind. It gives a key an earlier record, or deletes the key.
-type Step struct {
-	Record  record.Record // with Delete, only its key matters
-	Delete  bool
-	Rebuilt bool // Record was unpacked from the archive, and needs memory of its own
+// dropHistory drops all revisions up to c.Revision.
+func (s *State) dropHistory(c *Command, _ uint64) Result {
+	s.dropThrough(min(c.Revision, s.revision))
+	return Result{Revision: s.revision}
 }
 
-// Rewind returns the steps that turn the current entries into those of a revision, which must be at least Compacted.
-// They must be applied in order: there is one for each later event that is not archived, and then one for each key
-// that has changed in each later block of the archive.
-func (h History) Rewind(revision int64) iter.Seq[Step] {
-	return func(yield func(Step) bool) {
-		for _, e := range slices.Backward(h.recent(revision + 1)) {
-			if !yield(Step{Record: cmp.Or(e.prev, e.next), Delete: e.prev == record.None}) {
-				return
-			}
-		}
-
-		oldest := h.archive.find(revision + 1)
-		for i := h.archive.len() - 1; i >= oldest; i-- {
-			b := h.archive.block(i)
-			for key, at := range b.changedAfter(revision) {
-				if !yield(b.stepTo(key, at)) {
-					return
-				}
-			}
-		}
-	}
+// compact hides the revisions before c.Revision from etcd's API. Its clients compact to free space, but the history has
+// its own limits, and undo still needs these revisions.
+func (s *State) compact(c *Command, _ uint64) Result {
+	oldest := s.History().Oldest()
+	to := min(c.Revision, s.revision)
+	s.history.Compact(to)
+	return Result{Revision: s.revision, AlreadyCompacted: oldest > 0 && to <= oldest}
 }
 
-// stepTo returns the step that gives a key the result of recordAfter.
-func (b *block) stepTo(key, at int) Step {
-	r := b.recordAfter(key, at)
-	if r == record.None {
-		return Step{Record: b.bases[key], Delete: true}
-	}
-	return Step{Record: r, Rebuilt: r != b.bases[key]}
+// eraseHistory drops the whole history, so that neither memory nor later snapshots contain a replaced value. That
+// includes the events of the current revision, because they contain the previous values.
+func (s *State) eraseHistory(*Command, uint64) Result {
+	s.history.Compact(s.revision)
+	s.announceDrop(s.revision)
+	s.history.Erase(s.revision)
+	return Result{Revision: s.revision}
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"unsafe"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -36,61 +36,22 @@ func TestHistoryTrimsWholeRevisions(t *testing.T) {
 	}
 }
 
-func TestHistoryTrimsBySize(t *testing.T) {
-	s := NewState()
-	apply(t, s, put("a", strings.Repeat("v", 100)))
-	apply(t, s, put("a", "")) // its event counts 64 bytes and the previous record of 106 bytes
-	if s.history.size != 64+170 {
-		t.Errorf("%d bytes", s.history.size)
-	}
-	s.history.limits.Recent = 234
-	apply(t, s, del("none"))
-	if n := len(s.history.events); n != 2 {
-		t.Errorf("%d events at the limit", n)
-	}
-	s.history.limits.Recent = 233
-	apply(t, s, del("none"))
-	if n := len(s.history.events); n != 1 {
-		t.Errorf("%d events above the limit", n)
-	}
-}
-
-// Each value must be in memory only once: the next record of an event is either the current entry,
-// or the previous record of the key's following event.
-func TestHistorySharesMemory(t *testing.T) {
-	s := NewState()
-	apply(t, s, put("a", "1"), put("a", "2"), put("a", "3"))
-	_, restored := restore(t, snapshot(t, nil, s))
-	for name, s := range map[string]*State{"grown": s, "restored": restored} {
-		var last record.Record
-		for _, e := range s.history.events {
-			if e.prev != "" && unsafe.SliceData(e.prev.Bytes()) != unsafe.SliceData(last.Bytes()) {
-				t.Errorf("%s: the event of revision %d has a copy of the value", name, e.revision)
-			}
-			last = e.next
-		}
-		if r, _ := s.items.Get(record.Pivot("a")); unsafe.SliceData(r.Bytes()) != unsafe.SliceData(last.Bytes()) {
-			t.Errorf("%s: the entry has a copy of the value", name)
-		}
-	}
-}
-
 // This test is for the race detector: it reads histories and clones while the state changes.
 func TestHistoryReadDuringWrites(t *testing.T) {
-	t.Run("list", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Recent: 50_000}) })
-	t.Run("archive", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Total: unlimited, Recent: 5000}) })
-	t.Run("full archive", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Total: 40_000, Recent: 5000}) })
+	t.Run("list", func(t *testing.T) { readDuringWrites(t, history.Limits{Recent: 50_000}) })
+	t.Run("archive", func(t *testing.T) { readDuringWrites(t, history.Limits{Total: unlimited, Recent: 5000}) })
+	t.Run("full archive", func(t *testing.T) { readDuringWrites(t, history.Limits{Total: 40_000, Recent: 5000}) })
 }
 
-func readDuringWrites(t *testing.T, limits HistoryLimits) {
+func readDuringWrites(t *testing.T, limits history.Limits) {
 	s := NewState()
-	s.history.limits = limits
+	s.history.SetLimits(limits)
 	var readers sync.WaitGroup
-	read := func(h History) {
+	read := func(h history.History) {
 		want := h.Compacted() + 1
 		for range 3 {
 			next := want
-			h.Events(0, func(e Event) bool {
+			h.Events(0, func(e history.Event) bool {
 				if e.Revision != next || string(e.Entry.Value) != fmt.Sprint(next) {
 					t.Errorf("got revision %d with value %q, want revision %d", e.Revision, e.Entry.Value, next)
 				}
@@ -128,38 +89,12 @@ func readDuringWrites(t *testing.T, limits HistoryLimits) {
 	check(t, s)
 }
 
-// A state and its clones must not write to the same spare capacity of the slice of events.
-func TestClonesAppendSeparately(t *testing.T) {
-	base := NewState()
-	for i := range 1280 + 7 {
-		base.Apply(base.Applied()+1, &Batch{Commands: []Command{put("k", fmt.Sprint(i))}}, nil)
-	}
-	if cap(base.history.events) == len(base.history.events) {
-		t.Fatal("the slice has no spare capacity")
-	}
-	states := []*State{base, base.Clone(), base.Clone()}
-	for range 512 {
-		for i, s := range states {
-			s.Apply(s.Applied()+1, &Batch{Commands: []Command{put(fmt.Sprint("of", i), "")}}, nil)
-		}
-	}
-	for i, s := range states {
-		check(t, s)
-		s.History().Events(1280+8, func(e Event) bool {
-			if e.Entry.Key != fmt.Sprint("of", i) {
-				t.Errorf("state %d has an event of key %q", i, e.Entry.Key)
-			}
-			return !t.Failed()
-		})
-	}
-}
-
 // A reader that has not come as far as the history drops gets every change nevertheless, whatever drops them.
 func TestBeforeDrop(t *testing.T) {
 	s := NewState()
 	var got []int64
 	next := int64(1)
-	read := func(h History, to int64) {
+	read := func(h history.History, to int64) {
 		if to < next {
 			return
 		}
@@ -190,7 +125,7 @@ func TestBeforeDropOfBlock(t *testing.T) {
 	s := NewState()
 	apply(t, s, limitHistory(20_000, 1000))
 	var announced int64
-	s.BeforeDrop(func(h History, to int64) {
+	s.BeforeDrop(func(h history.History, to int64) {
 		if h.Compacted() != announced {
 			t.Errorf("revisions up to %d are gone, but only those up to %d were announced", h.Compacted(), announced)
 		}
@@ -201,8 +136,8 @@ func TestBeforeDropOfBlock(t *testing.T) {
 		s.Apply(s.Applied()+1, &Batch{Commands: []Command{command}}, nil)
 	}
 	h := s.History()
-	if h.Compacted() == 0 || h.archive.len() == 0 {
-		t.Fatalf("the test needs a full archive, but has %d blocks after revision %d", h.archive.len(), h.Compacted())
+	if h.Compacted() == 0 || countBlocks(s) == 0 {
+		t.Fatalf("the test needs a full archive, but has %d blocks after revision %d", countBlocks(s), h.Compacted())
 	}
 	if announced != h.Compacted() {
 		t.Errorf("revisions up to %d are gone, but only those up to %d were announced", h.Compacted(), announced)
@@ -213,7 +148,7 @@ func TestChanges(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("a", "1"), put("b", "1"), put("c", "1"))
 	apply(t, s, then(opPut("b", "2"), opDel(record.SingleKey("a")), opPut("d", "2"), opDel(record.SingleKey("c"))))
-	show := func(c Changes) (text string) {
+	show := func(c history.Changes) (text string) {
 		for e := range c.Events() {
 			if text += e.Entry.Key; e.Deleted {
 				text += "-"
@@ -224,7 +159,7 @@ func TestChanges(t *testing.T) {
 	for c := range s.History().Revisions(4) {
 		puts, deletes := c.Split()
 		for _, row := range []struct {
-			c    Changes
+			c    history.Changes
 			want string
 		}{
 			{c, "a-bc-d"}, {puts, "bd"}, {deletes, "a-c-"}, {c.Clone(), "a-bc-d"},
@@ -249,7 +184,7 @@ func TestKeyEvents(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("a", "1"), put("b", "x"), put("a", "2"), del("a"), put("a", "3"), put("b", "y"))
 	var got []string
-	s.History().KeyEvents("a", func(e Event) bool {
+	s.History().KeyEvents("a", func(e history.Event) bool {
 		got = append(got, fmt.Sprintf("%d %v %s", e.Revision, e.Deleted, e.Entry.Value))
 		return len(got) < 3
 	})
@@ -412,7 +347,7 @@ func archivedAndListed(t *testing.T) (archived, listed *State) {
 		apply(t, archived, commands[:1+i%3]...)
 		apply(t, listed, commands[:1+i%3]...)
 	}
-	if n := archived.history.archive.len(); n < 3 {
+	if n := countBlocks(archived); n < 3 {
 		t.Fatalf("only %d blocks", n)
 	}
 	return archived, listed
@@ -420,14 +355,14 @@ func archivedAndListed(t *testing.T) (archived, listed *State) {
 
 // All methods that read the history return the same results from the archive as from the list, and can stop early.
 func TestArchiveReadsLikeList(t *testing.T) {
-	read := func(h History, from int64, limit int) string {
+	read := func(h history.History, from int64, limit int) string {
 		var text strings.Builder
-		collect := func() func(Event) bool {
+		collect := func() func(history.Event) bool {
 			left := limit
-			return func(e Event) bool { fmt.Fprintln(&text, e); left--; return left > 0 }
+			return func(e history.Event) bool { fmt.Fprintln(&text, e); left--; return left > 0 }
 		}
 		h.Events(from, collect())
-		h.Scan(from, bothValues, collect())
+		h.Scan(from, func(history.Event, int) (next, prev bool) { return true, true }, collect())
 		for _, key := range []string{"a", "k0", "k1", "missing"} {
 			h.KeyEvents(key, collect())
 			e, ok := h.Before(key, from)
@@ -474,4 +409,12 @@ func TestViewUnpacksOnlyChangedKeys(t *testing.T) {
 	if string(a.Value) != "2" || string(b.Value) != "1" || v.Rebuilt(2) != 0 {
 		t.Errorf("a=%s, b=%s; %d bytes were unpacked", a.Value, b.Value, v.Rebuilt(2))
 	}
+}
+
+// countBlocks returns the number of blocks in the archive.
+func countBlocks(s *State) (n int) {
+	for range history.NewEncoder(&s.history).Encode(history.Blocks) {
+		n++
+	}
+	return n
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 )
 
 // maxAdvanceKeys limits how many leases one clock advance starts, and how many keys it deletes, so that the log is not
@@ -289,7 +290,7 @@ func (s *State) expireLeases() (deleted int) {
 			break
 		}
 		work += max(l.keys, 1)
-		deleted += s.endLease(id, AuthorExpiry)
+		deleted += s.endLease(id, history.AuthorExpiry)
 	}
 	return deleted
 }

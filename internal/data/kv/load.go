@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -19,10 +20,10 @@ const loadedHistory = 32 << 20
 // NewLoader returns a loader for a state whose history begins after the revision compacted.
 func NewLoader(compacted int64) *Loader {
 	s := NewClusterState()
-	s.history = NewRecorder(Retention{
+	s.history = history.NewRecorder(history.Retention{
 		Compacted: compacted,
 		Oldest:    compacted,
-		Limits:    DefaultHistoryLimits,
+		Limits:    history.DefaultLimits,
 	})
 	return &Loader{s}
 }
@@ -54,7 +55,7 @@ func (l *Loader) EnableAuth() { l.state.tokens.required = true }
 
 // Add adds a change. Revisions must not decrease. Up to the revision compacted, changes can be missing if later ones
 // have replaced them. Prev is not used. Add copies the value.
-func (l *Loader) Add(e *Event) error {
+func (l *Loader) Add(e *history.Event) error {
 	s := l.state
 	if e.Revision > s.revision+1 {
 		l.finishRevision()
@@ -83,7 +84,7 @@ func (l *Loader) Memory() int64 { return l.state.Memory() }
 // finishRevision completes the current revision.
 func (l *Loader) finishRevision() {
 	s := l.state
-	s.finishRevision(AuthorUnknown)
+	s.finishRevision(history.AuthorUnknown)
 	retention := s.history.Retention()
 	s.history.Drop(retention.Compacted) // events that are older than the history
 

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -16,7 +17,7 @@ func TestLoaderDropsOldVersions(t *testing.T) {
 	for revision := int64(2); revision <= last; revision++ {
 		_, _ = random.Read(value) // it cannot fail
 		entry := record.Entry{Key: "a", Value: value, CreateRevision: 2, ModRevision: revision, Version: revision - 1}
-		if err := l.Add(&Event{Revision: revision, Entry: entry}); err != nil {
+		if err := l.Add(&history.Event{Revision: revision, Entry: entry}); err != nil {
 			t.Fatal(err)
 		}
 	}

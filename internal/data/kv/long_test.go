@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -27,7 +28,7 @@ func TestMemoryPerEntry(t *testing.T) {
 	fill := func(s *State, keys func(i int) int) *State {
 		value := bytes.Repeat([]byte{'v'}, 128)
 		b := Batch{Commands: make([]Command, 1)}
-		s.history.limits = HistoryLimits{}
+		s.history.SetLimits(history.Limits{})
 		for i := range n {
 			b.Commands[0] = Command{Op: OpPut, Key: benchKey(keys(i)), Value: value}
 			s.Apply(uint64(i+1), &b, nil)
@@ -70,28 +71,29 @@ func TestMemoryPerEntry(t *testing.T) {
 func TestHistoryBounds(t *testing.T) {
 	s := NewState()
 	value := make([]byte, 1<<20)
-	// Dropped events must be released soon, even if the slice has spare capacity.
-	s.history.events = make([]event, 0, 10_000)
 	for range 200 {
 		s.Apply(s.Applied()+1, &Batch{Commands: []Command{{Op: OpPut, Key: "large", Value: value}}}, nil)
-		if s.history.trimmedSize > MaxRecentBytes {
-			t.Fatalf("%d bytes of dropped events are still in memory", s.history.trimmedSize)
-		}
 	}
 	check(t, s)
-	if len(s.history.events) != 7 || s.history.size > MaxRecentBytes || cap(s.history.events) > 100 {
-		t.Errorf("%d events of %d bytes, capacity %d", len(s.history.events), s.history.size, cap(s.history.events))
+	if recent := s.Revision() - s.History().Released(); recent != 7 {
+		t.Errorf("%d events are not archived", recent)
 	}
 	b := Batch{}
 	for i := range 1000 {
 		b.Commands = append(b.Commands, put(fmt.Sprint(i), ""))
 	}
-	for range MaxRecentBytes/64/1000 + 1 {
+	for range history.MaxRecentBytes/64/1000 + 1 {
 		s.Apply(s.Applied()+1, &b, nil)
 	}
 	check(t, s)
-	if h := s.History(); h.size > MaxRecentBytes || h.size < MaxRecentBytes-100 || h.Compacted() != 0 {
-		t.Errorf("%d bytes of recent events, compacted %d", h.size, h.Compacted())
+	h := s.History()
+	recent := 0
+	h.Events(h.Released()+1, func(e history.Event) bool {
+		recent += 64 + len(record.New(&e.Prev))
+		return true
+	})
+	if recent > history.MaxRecentBytes || recent < history.MaxRecentBytes-100 || h.Compacted() != 0 {
+		t.Errorf("%d bytes of recent events, compacted %d", recent, h.Compacted())
 	}
 }
 

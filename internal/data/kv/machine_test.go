@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
@@ -29,7 +30,7 @@ type cloned struct {
 	state   *State
 	text    string // of the model when the clone was taken
 	hash    uint64
-	history History
+	history history.History
 }
 
 func (m *machine) next() uint64 { return m.model.applied + 1 }
@@ -43,7 +44,7 @@ func (m *machine) setBounds(s *State) {
 
 func newMachine(t *rapid.T) *machine {
 	m := &machine{state: NewState()}
-	m.state.history.limits = *drawHistoryLimits(t)
+	m.state.history.SetLimits(*drawHistoryLimits(t))
 	m.model = newModel(m.state)
 	m.model.maxAdvanceKeys = rapid.IntRange(1, 8).Draw(t, "max advance keys")
 	m.model.maxResults = rapid.IntRange(1, 12).Draw(t, "max kept")
@@ -56,10 +57,10 @@ func newMachine(t *rapid.T) *machine {
 
 // drawHistoryLimits draws limits with which the archive keeps either everything or nothing, because the model does not
 // know its size.
-func drawHistoryLimits(t *rapid.T) *HistoryLimits {
-	return &HistoryLimits{
+func drawHistoryLimits(t *rapid.T) *history.Limits {
+	return &history.Limits{
 		Total:  rapid.SampledFrom([]int64{unlimited, unlimited, 0}).Draw(t, "total"),
-		Recent: rapid.SampledFrom([]int64{0, 1000, 5000, MaxRecentBytes}).Draw(t, "recent"),
+		Recent: rapid.SampledFrom([]int64{0, 1000, 5000, history.MaxRecentBytes}).Draw(t, "recent"),
 	}
 }
 
@@ -448,8 +449,8 @@ func (m *machine) history(t *rapid.T) {
 	h := m.state.History()
 	from := rapid.Int64Range(0, m.model.revision+1).Draw(t, "from")
 	limit := rapid.IntRange(1, 5).Draw(t, "limit")
-	var got, want []Event
-	h.Events(from, func(e Event) bool {
+	var got, want []history.Event
+	h.Events(from, func(e history.Event) bool {
 		got = append(got, e)
 		return len(got) < limit
 	})
@@ -463,7 +464,7 @@ func (m *machine) history(t *rapid.T) {
 	}
 	key := drawKey(t)
 	got, want = nil, nil
-	h.KeyEvents(key, func(e Event) bool {
+	h.KeyEvents(key, func(e history.Event) bool {
 		got = append(got, e)
 		return len(got) < limit
 	})
@@ -494,11 +495,11 @@ func (m *machine) check(t *rapid.T) {
 			t.Fatalf("clone: %v", err)
 		}
 		n := 0
-		c.history.Events(0, func(e Event) bool {
+		c.history.Events(0, func(e history.Event) bool {
 			n++
 			return true
 		})
-		c.state.History().Events(0, func(Event) bool {
+		c.state.History().Events(0, func(history.Event) bool {
 			n--
 			return true
 		})

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pontoon/internal/data/history"
 )
 
 // Memory must be within a quarter of the actual growth of the heap, whatever the state contains,
@@ -44,7 +46,7 @@ func TestMemory(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			before := heapInUse()
 			s := NewState()
-			s.history.limits = HistoryLimits{}
+			s.history.SetLimits(history.Limits{})
 			for i := range tt.n {
 				c := tt.command(i * 7919 % tt.n) // in random order, because sorted insertion would fill the tree nodes
 				s.Apply(uint64(i+1), &Batch{Commands: []Command{c}}, nil)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -25,7 +26,7 @@ type model struct {
 	leases    map[int64]modelLease
 	lastLease int64
 
-	events    []Event // all events, including compacted ones
+	events    []history.Event // all events, including compacted ones
 	compacted int64
 	oldest    int64 // the revision of the latest compaction by a client
 
@@ -35,8 +36,8 @@ type model struct {
 	maxResults, maxTombstones, maxAdvanceKeys, maxAdvanceResults int
 	maxBytes                                                     int64
 
-	limits   HistoryLimits // Total is either 0 or never reached
-	archived int64         // the latest revision that has left the list of recent events
+	limits   history.Limits // Total is either 0 or never reached
+	archived int64          // the latest revision that has left the list of recent events
 }
 
 type modelMember struct {
@@ -66,7 +67,7 @@ func newModel(s *State) *model {
 	return &model{
 		entries: map[string]record.Entry{}, members: map[uint64]modelMember{},
 		leases: map[int64]modelLease{}, kept: map[string]modelResult{},
-		limits: s.history.limits, maxAdvanceKeys: s.leases.maxAdvanceKeys,
+		limits: s.History().Limits(), maxAdvanceKeys: s.leases.maxAdvanceKeys,
 		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones,
 		maxAdvanceResults: s.idempotency.maxAdvanceResults, maxBytes: s.idempotency.maxBytes,
 	}
@@ -308,9 +309,9 @@ func (m *model) commit(before map[string]record.Entry) {
 		now, exists := m.entries[key]
 		if !exists {
 			deleted := record.Entry{Key: key, ModRevision: next}
-			m.events = append(m.events, Event{Revision: next, Deleted: true, Entry: deleted, Prev: old})
+			m.events = append(m.events, history.Event{Revision: next, Deleted: true, Entry: deleted, Prev: old})
 		} else if now.ModRevision == next {
-			m.events = append(m.events, Event{Revision: next, Entry: now, Prev: old})
+			m.events = append(m.events, history.Event{Revision: next, Entry: now, Prev: old})
 		} else {
 			continue
 		}
@@ -647,7 +648,7 @@ func entryText(e record.Entry) string {
 		all.Key, all.Value, all.CreateRevision, all.ModRevision, all.Version, all.Lease, all.Expires)
 }
 
-func eventText(e Event) string {
+func eventText(e history.Event) string {
 	all := struct {
 		Revision    int64
 		Deleted     bool
@@ -709,8 +710,8 @@ func stateText(s *State) string {
 	fmt.Fprintf(&b, "clock %d leases %d results %d tombstones %d pending %v %d\n",
 		s.Clock(), s.Leases(), s.StoredResults(), len(s.idempotency.tombstones), unstarted, next)
 	h := s.History()
-	fmt.Fprintf(&b, "compacted %d oldest %d\n", h.Compacted(), h.oldest)
-	h.Events(0, func(e Event) bool {
+	fmt.Fprintf(&b, "compacted %d oldest %d\n", h.Compacted(), s.history.Retention().Oldest)
+	h.Events(0, func(e history.Event) bool {
 		b.WriteString(eventText(e))
 		return true
 	})

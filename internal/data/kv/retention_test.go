@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -167,7 +168,7 @@ func TestTotalLimit(t *testing.T) {
 // Updates use at most the allowance plus a quarter of the data.
 func TestExcess(t *testing.T) {
 	const allowance = 200_000
-	for name, recent := range map[string]int64{"list": MaxRecentBytes, "archive": 5000} {
+	for name, recent := range map[string]int64{"list": history.MaxRecentBytes, "archive": 5000} {
 		t.Run(name, func(t *testing.T) {
 			s := filledState(limitHistory(unlimited, recent), 50, 1000)
 			if to := s.History().Excess(20 * allowance); to != 0 {
@@ -255,7 +256,7 @@ func TestEraseHistory(t *testing.T) {
 		recent int64
 		before Command
 	}{
-		"list":               {MaxRecentBytes, del("none")},
+		"list":               {history.MaxRecentBytes, del("none")},
 		"archive":            {400, del("none")},
 		"after a compaction": {400, Command{Op: OpCompact, Revision: 7}},
 		"after a drop":       {400, dropThrough(5)},

@@ -14,6 +14,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -61,7 +62,7 @@ const (
 const MaxHeaderSize = 1 << 20
 
 // codeTotals codes the values that a state has only once, including the retention of its history.
-func (s *State) codeTotals(c *codec.Coder, retention *Retention) {
+func (s *State) codeTotals(c *codec.Coder, retention *history.Retention) {
 	codec.Number(c, &s.revision)
 	codec.Number(c, &retention.Compacted)
 	codec.Number(c, &s.clock)
@@ -168,21 +169,21 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for _, l := range s.leases.byID.Scan {
 		seen.leases.sum += w.encode(partLease, l.code)
 	}
-	past := NewEncoder(&s.history)
-	w.writeParts(partBlock, past.Encode(Blocks))
-	w.writeParts(partBase, past.Encode(Bases))
-	w.writeParts(partPage, past.Encode(Pages))
+	past := history.NewEncoder(&s.history)
+	w.writeParts(partBlock, past.Encode(history.Blocks))
+	w.writeParts(partBase, past.Encode(history.Bases))
+	w.writeParts(partPage, past.Encode(history.Pages))
 
 	// Writing the entries takes most of the time. Meanwhile, the store drops old blocks, and s must not keep them in
 	// memory.
-	seen.history = NewRecorder(retention)
+	seen.history = history.NewRecorder(retention)
 	s = &seen
 	s.items.Scan(func(r record.Record) bool {
 		w.writePart(partEntry, r.Bytes())
 		seen.sum += r.Hash()
 		return w.err == nil
 	})
-	w.writeParts(partEvent, past.Encode(Recent))
+	w.writeParts(partEvent, past.Encode(history.Recent))
 	for _, k := range s.idempotency.results.Scan {
 		seen.idempotency.sum += w.encode(partResult, k.code)
 	}
@@ -194,7 +195,7 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for _, t := range s.tokens.byName.Scan {
 		seen.tokens.sum += w.encode(partToken, t.code)
 	}
-	w.writeParts(partMark, past.Encode(Times))
+	w.writeParts(partMark, past.Encode(history.Times))
 	return seen.hashWith(past.Digest())
 }
 
@@ -219,8 +220,8 @@ type stateBuilder struct {
 	in    codec.Coder // reused for all parts, to avoid an allocation for each
 
 	// These parts can only be used when all others have been read.
-	retention Retention
-	history   Decoder
+	retention history.Retention
+	history   history.Decoder
 	hash      digest
 }
 
@@ -253,15 +254,15 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 	case partToken:
 		s.tokens.set(codec.Decode(in, (*token).code))
 	case partBlock:
-		return b.history.Decode(Blocks, content)
+		return b.history.Decode(history.Blocks, content)
 	case partBase:
-		return b.history.Decode(Bases, content)
+		return b.history.Decode(history.Bases, content)
 	case partPage:
-		return b.history.Decode(Pages, content)
+		return b.history.Decode(history.Pages, content)
 	case partEvent:
-		return b.history.Decode(Recent, content)
+		return b.history.Decode(history.Recent, content)
 	case partMark:
-		return b.history.Decode(Times, content)
+		return b.history.Decode(history.Times, content)
 	case partHash:
 		b.hash.code(in)
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 	"pontoon/internal/testing/effort"
 
@@ -68,12 +69,12 @@ func restore(t testing.TB, file []byte) ([]byte, *State) {
 func dumpAll(s *State) string {
 	var b strings.Builder
 	b.WriteString(dump(s))
-	fmt.Fprintf(&b, "\nclock %d, lease %d, compacted %d\n", s.clock, s.leases.lastID, s.history.compacted)
+	fmt.Fprintf(&b, "\nclock %d, lease %d, compacted %d\n", s.clock, s.leases.lastID, s.History().Compacted())
 	s.leases.byID.Scan(func(id int64, l lease) bool {
 		fmt.Fprintf(&b, "lease %d %+v %q\n", id, l, s.leases.keysOf(id, "", -1))
 		return true
 	})
-	s.History().Events(0, func(e Event) bool {
+	s.History().Events(0, func(e history.Event) bool {
 		b.WriteString(eventText(e))
 		return true
 	})
@@ -92,7 +93,7 @@ func dumpAll(s *State) string {
 // fullState has every kind of part, with all combinations of fields.
 func fullState(t testing.TB) *State {
 	s := goldenState()
-	s.history.limits = HistoryLimits{Recent: 1150}
+	s.history.SetLimits(history.Limits{Recent: 1150})
 	once := func(c Command, key string) Command {
 		c.IdempotencyKey = &IdempotencyKey{Key: key, Fingerprint: [16]byte{0: 0xff, 15: byte(len(key))}}
 		return c
@@ -181,13 +182,13 @@ func TestFullStateHasAllParts(t *testing.T) {
 		count[fmt.Sprint("with keys ", l.keys > 0)]++
 		return true
 	})
-	s.History().Events(0, func(e Event) bool {
+	s.History().Events(0, func(e history.Event) bool {
 		count[fmt.Sprint("deleted ", e.Deleted, ", replaced ", e.Prev.ModRevision != 0)]++
 		return true
 	})
 	results, tombstones := s.idempotency.results.Len(), len(s.idempotency.tombstones)
-	if len(count) != 9 || s.history.compacted == 0 || results < 6 || tombstones < 2 {
-		t.Errorf("%v, compacted %d, %d results, %d tombstones", count, s.history.compacted, results, tombstones)
+	if len(count) != 9 || s.History().Compacted() == 0 || results < 6 || tombstones < 2 {
+		t.Errorf("%v, compacted %d, %d results, %d tombstones", count, s.History().Compacted(), results, tombstones)
 	}
 }
 
@@ -429,7 +430,7 @@ func TestReadSnapshotErrors(t *testing.T) {
 	newer := append([]byte("PONTSNAP\x02\x00\x00\x00what only that version knows"), file...)
 	newer = binary.LittleEndian.AppendUint32(newer, crc32.Checksum(newer, castagnoli))
 	invalidLimits := NewState()
-	invalidLimits.history.limits.Recent = MaxRecentBytes + 1
+	invalidLimits.history.SetLimits(history.Limits{Recent: history.MaxRecentBytes + 1})
 	entry := func(e record.Entry) []byte { return part(partEntry, record.New(&e).Bytes()...) }
 	for _, tt := range []struct {
 		name string
@@ -543,7 +544,7 @@ func checkReadSnapshot(t *testing.T, file []byte) {
 func TestAnySnapshotRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := NewState()
-		a.history.limits = HistoryLimits{Total: rapid.Int64Range(0, 20_000).Draw(t, "total"), Recent: 500}
+		a.history.SetLimits(history.Limits{Total: rapid.Int64Range(0, 20_000).Draw(t, "total"), Recent: 500})
 		bound := func(s *State) {
 			s.idempotency.maxTombstones, s.idempotency.maxResults = 5, 12
 		}

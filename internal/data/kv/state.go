@@ -7,6 +7,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -29,7 +30,7 @@ type State struct {
 	bytes    int64   // sum of len(key)+len(value)
 	sum      uint64  // sum of Record.Hash over items, modulo 2^64
 
-	history Recorder // the changes that have led to items
+	history history.Recorder // the changes that have led to items
 
 	clock       int64 // in milliseconds; only clock advances move it, and never back
 	leases      leases
@@ -44,12 +45,12 @@ type State struct {
 	usage usages
 
 	// The remaining fields are not replicated.
-	trace         uint64                    // digest of the results since the last checkpoint; see digest.go
-	traceCoder    codec.Coder               // reused by traceResult
-	hadCheckpoint bool                      // whether there was a checkpoint since this state was created or read
-	lastAdvance   ClockAdvance              // only Wall and Seen are set; see LastAdvance
-	lastPath      btree.PathHint            // see getForUpdate
-	beforeDrop    func(h History, to int64) // see BeforeDrop
+	trace         uint64                            // digest of the results since the last checkpoint; see digest.go
+	traceCoder    codec.Coder                       // reused by traceResult
+	hadCheckpoint bool                              // whether there was a checkpoint since this state was created or read
+	lastAdvance   ClockAdvance                      // only Wall and Seen are set; see LastAdvance
+	lastPath      btree.PathHint                    // see getForUpdate
+	beforeDrop    func(h history.History, to int64) // see BeforeDrop
 }
 
 // NewClusterState returns the initial state of a new cluster. It is empty and at revision 1, because many
@@ -67,7 +68,7 @@ func NewState() *State {
 		leases:      newLeases(),
 		idempotency: newIdempotencyTable(),
 		tokens:      newTokens(),
-		history:     NewRecorder(Retention{Limits: DefaultHistoryLimits}),
+		history:     history.NewRecorder(history.Retention{Limits: history.DefaultLimits}),
 	}
 }
 
@@ -425,7 +426,7 @@ func (s *State) savepoint() (undo func()) {
 // windows may be read.
 func (s *State) DropData() {
 	s.items = newRecords()
-	s.history = Recorder{}
+	s.history = history.Recorder{}
 	s.leases = newLeases()
 	s.idempotency = newIdempotencyTable()
 }
@@ -440,7 +441,7 @@ func (s *State) DropData() {
 func (s *State) Hash() uint64 { return s.hashWith(s.history.Digest()) }
 
 // hashWith is Hash with the given digest of the history.
-func (s *State) hashWith(past Digest) uint64 {
+func (s *State) hashWith(past history.Digest) uint64 {
 	retention := s.history.Retention()
 
 	// Snapshots contain the hash, so the order of the terms, and which ones are added together, must not change.

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -19,13 +20,13 @@ func del(key string) Command { return Command{Op: OpDelete, Key: key} }
 
 func between(start, end string) record.Span { return record.Span{Start: start, End: end} }
 
-// unlimited is a HistoryLimits.Total that no test reaches.
+// unlimited is a history.Limits.Total that no test reaches.
 const unlimited = 1 << 40
 
 // limitHistory returns the command that sets the limits of the history. With a total of 0, it keeps only the recent
 // events. An event counts as 64 bytes, plus its previous record.
 func limitHistory(total, recent int64) Command {
-	return Command{Op: OpLimitHistory, Limits: &HistoryLimits{Total: total, Block: recent, Recent: recent}}
+	return Command{Op: OpLimitHistory, Limits: &history.Limits{Total: total, Block: recent, Recent: recent}}
 }
 
 func dropThrough(revision int64) Command { return Command{Op: OpDropHistory, Revision: revision} }

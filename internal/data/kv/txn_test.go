@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -32,7 +33,7 @@ func deep(n int) (o TxnOp) {
 
 // events returns the events of the history from a revision on, one per line.
 func events(s *State, from int64) (lines []string) {
-	s.History().Events(from, func(e Event) bool {
+	s.History().Events(from, func(e history.Event) bool {
 		what := fmt.Sprintf("put %s=%s v%d c%d", e.Entry.Key, e.Entry.Value, e.Entry.Version, e.Entry.CreateRevision)
 		if e.Deleted {
 			what = "delete " + e.Entry.Key
@@ -451,21 +452,10 @@ func TestValidateManyNestedTxns(t *testing.T) {
 	}
 }
 
-// A transaction that is rolled back must not keep its values in the spare capacity of the history.
-func TestUndoFreesEvents(t *testing.T) {
-	s := NewState()
-	s.history.events = make([]event, 0, 2)
-	undo := s.savepoint()
-	s.execute(ptr(put("k", "v")), 1)
-	if undo(); cap(s.history.events) != 2 || s.history.events[:1][0] != (event{}) {
-		t.Errorf("events: %#v", s.history.events[:cap(s.history.events)])
-	}
-}
-
 // After a transaction is rolled back, the state must still pass dropped changes to the watches.
 func TestUndoKeepsBeforeDrop(t *testing.T) {
 	s, calls := NewState(), 0
-	s.BeforeDrop(func(History, int64) { calls++ })
+	s.BeforeDrop(func(history.History, int64) { calls++ })
 	ops := []TxnOp{{Op: OpPut, Key: "k", Value: make([]byte, MaxStoredResultBytes)}, {Op: OpGet}}
 	r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{Then: ops}, IdempotencyKey: &IdempotencyKey{Key: "i"}})[0]
 	if apply(t, s, put("k", ""), dropThrough(1)); r.Refused != RefusedTooLarge || calls != 1 {

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"strings"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -101,12 +102,12 @@ func (v *View) Rebuilt(n int) int64 { return int64(min(v.rebuilt.total, n*v.rebu
 
 // WithoutHistory returns a copy of a prepared view that does not keep the history in memory. Its State must not be
 // changed, or asked for its history.
-func (v *View) WithoutHistory() *View { return v.withHistory(Recorder{}) }
+func (v *View) WithoutHistory() *View { return v.withHistory(history.Recorder{}) }
 
 // WithLaterHistory is like WithoutHistory, but the events after the view's revision can still be read.
 func (v *View) WithLaterHistory() *View { return v.withHistory(v.state.history.CloneAfter(v.revision)) }
 
-func (v *View) withHistory(h Recorder) *View {
+func (v *View) withHistory(h history.Recorder) *View {
 	state := *v.state
 	state.history = h
 	detached := *v

@@ -36,7 +36,7 @@ type Monitor struct {
 
 	maxData  atomic.Int64 // memory limit for the data; zero means no limit
 	data     atomic.Int64 // memory used by the data (kv.State.Memory)
-	history  atomic.Int64 // memory used by the history (kv.History.Bytes)
+	history  atomic.Int64 // memory used by the history (history.History.Bytes)
 	heap     atomic.Int64 // live heap
 	overhead atomic.Int64 // see overheadMeter
 	free     atomic.Int64 // free disk space

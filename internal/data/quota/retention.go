@@ -8,6 +8,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 )
@@ -16,7 +17,7 @@ import (
 // commands, which the leader proposes. The oldest changes are dropped first, to meet these limits:
 //
 //   - Data and history together fit in the memory and on the disks (package space). The state enforces this itself.
-//   - The history uses at most Retention.Allowance, plus a share that depends on the data (kv.History.Excess).
+//   - The history uses at most Retention.Allowance, plus a share that depends on the data (history.History.Excess).
 //   - Watches and lists may still need the changes of the last recentAge, unless a client has compacted them. For
 //     these changes, the allowance rises to space.Memory.MaxRecentHistory.
 //   - No change is older than MaxHistoryAge.
@@ -62,7 +63,7 @@ func (r *Retention) Run(ctx context.Context, data *replica.Replica, propose func
 
 // Next returns the command that the leader should propose now, or nil. Call it about once a second on every member,
 // because each can become the leader.
-func (r *Retention) Next(now time.Time, h kv.History) *kv.Command {
+func (r *Retention) Next(now time.Time, h history.History) *kv.Command {
 	to := r.tooLarge(now, h)
 	if now.Sub(r.checked) >= sampleEvery {
 		r.checked = now
@@ -81,19 +82,19 @@ func (r *Retention) Next(now time.Time, h kv.History) *kv.Command {
 }
 
 // limits returns the limits that the state should enforce.
-func (r *Retention) limits() kv.HistoryLimits {
+func (r *Retention) limits() history.Limits {
 	total, scarce := r.Monitor.MaxState()
-	return kv.HistoryLimits{
+	return history.Limits{
 		Total:   total,
 		ForDisk: scarce == api.DiskLow,
 		Min:     space.MinHistory,
-		Block:   min(max(r.Allowance/2, space.MinHistory/4), kv.DefaultHistoryLimits.Block),
+		Block:   min(max(r.Allowance/2, space.MinHistory/4), history.DefaultLimits.Block),
 		Recent:  recentBytes,
 	}
 }
 
 // tooLarge returns the latest revision that must be dropped because of the size of the history, or 0.
-func (r *Retention) tooLarge(now time.Time, h kv.History) int64 {
+func (r *Retention) tooLarge(now time.Time, h history.History) int64 {
 	// excess applies a limit only to the revisions up to last.
 	excess := func(last, allowance int64) int64 {
 		if last <= h.Compacted() {
@@ -129,7 +130,7 @@ func (r *Retention) revisionAt(t time.Time) (int64, bool) {
 }
 
 // tooOld returns the latest revision that is older than MaxHistoryAge, or 0.
-func (r *Retention) tooOld(now time.Time, h kv.History) int64 {
+func (r *Retention) tooOld(now time.Time, h history.History) int64 {
 	if _, ok := r.revisionAt(now.Add(-recentAge)); !ok {
 		return 0 // the wall clock may not have been set yet
 	}

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"pontoon/api"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 )
 
@@ -9,7 +10,7 @@ import (
 type Summary struct {
 	Revision, Compacted, Bytes  int64
 	Keys, Leases, StoredResults int
-	Memory, PeakMemory          int64 // see kv.State.Memory and kv.History.PeakData
+	Memory, PeakMemory          int64 // see kv.State.Memory and history.History.PeakData
 	History                     api.HistoryStatus
 }
 
@@ -28,7 +29,7 @@ func summarize(st *kv.State) Summary {
 	}
 }
 
-func shortenedBy(h kv.History) api.Shortage {
+func shortenedBy(h history.History) api.Shortage {
 	switch shortened, forDisk := h.Shortened(); {
 	case !shortened:
 		return api.NoShortage

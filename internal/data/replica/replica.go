@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -83,11 +84,11 @@ func (r *Replica) getAt(ctx context.Context, key string, revision int64) (record
 	defer done()
 
 	// Get the history only now: holding it while waiting would pin memory that the state has released.
-	e, history, unchanged, err := r.getUnchanged(key, revision)
+	e, h, unchanged, err := r.getUnchanged(key, revision)
 	if unchanged || err != nil {
 		return e, err
 	}
-	e, existed := history.Before(key, revision)
+	e, existed := h.Before(key, revision)
 	if !existed {
 		return record.Entry{}, errs.KeyNotFound
 	}
@@ -102,17 +103,17 @@ func (r *Replica) getAt(ctx context.Context, key string, revision int64) (record
 }
 
 // getUnchanged returns the entry of key if it has not changed since revision, and otherwise the current history.
-func (r *Replica) getUnchanged(key string, revision int64) (record.Entry, kv.History, bool, error) {
+func (r *Replica) getUnchanged(key string, revision int64) (record.Entry, history.History, bool, error) {
 	r.RLock()
 	defer r.RUnlock()
 	if _, err := viewAt(r.State, revision); err != nil {
-		return record.Entry{}, kv.History{}, false, err
+		return record.Entry{}, history.History{}, false, err
 	}
 	e, ok := r.State.Get(key)
 	if !ok || e.ModRevision > revision {
 		return record.Entry{}, r.State.History(), false, nil
 	}
-	return e, kv.History{}, true, nil
+	return e, history.History{}, true, nil
 }
 
 // viewAt returns a view of st at revision, or an error that names the revisions that are available.
@@ -203,7 +204,7 @@ func (r *Replica) acquireUndoSlot(ctx context.Context, revision int64) (done fun
 }
 
 // History returns the current history.
-func (r *Replica) History() kv.History {
+func (r *Replica) History() history.History {
 	r.RLock()
 	defer r.RUnlock()
 	return r.State.History()

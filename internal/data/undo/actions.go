@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"pontoon/api"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 )
 
 // Many clients change one key at a time: Kubernetes when it deletes a namespace, an import, or a loop in a shell
@@ -39,7 +39,7 @@ type pattern struct {
 	severalKeys   bool // deleting a prefix is not part of deleting a single key just before
 }
 
-func patternOf(r *kv.Revision) pattern {
+func patternOf(r *history.Revision) pattern {
 	p := pattern{author: r.Author, folder: folderOf(prefixOf(r)), severalKeys: len(r.Changes) > 1}
 	for i := range r.Changes {
 		if r.Changes[i].Deleted {
@@ -78,7 +78,7 @@ func isClose(a, b time.Time) bool {
 }
 
 // lists reports whether a change appears in a row.
-func (l *Log) lists(c *kv.KeyChange) bool {
+func (l *Log) lists(c *history.KeyChange) bool {
 	return l.selects(c) && (l.ListLeased || !c.Leased() || l.Keys.names(c.Key))
 }
 
@@ -93,7 +93,7 @@ type grouper struct {
 }
 
 func (g *grouper) run(to int64) error {
-	err := g.log.backward(Range{Last: to}, func(r *kv.Revision) bool {
+	err := g.log.backward(Range{Last: to}, func(r *history.Revision) bool {
 		at := g.log.History.Time(r.Number)
 		g.close(func(open *row) bool { return !isClose(at, open.Time) })
 
@@ -109,7 +109,7 @@ func (g *grouper) run(to int64) error {
 }
 
 // add adds a revision to the row with its pattern, and tells the other rows about it.
-func (g *grouper) add(r *kv.Revision, p pattern, at time.Time) {
+func (g *grouper) add(r *history.Revision, p pattern, at time.Time) {
 	g.close(func(open *row) bool { return open.pattern == p && !open.accepts(r) })
 	hasRow := slices.ContainsFunc(g.open, func(open *row) bool { return open.pattern == p })
 	if !hasRow && g.rowsLeft > 0 {
@@ -123,7 +123,7 @@ func (g *grouper) add(r *kv.Revision, p pattern, at time.Time) {
 		}
 		open.prepend(r, at)
 		open.marked = open.marked || g.marked[r.Number]
-		open.undoable = open.undoable || slices.ContainsFunc(r.Changes, func(c kv.KeyChange) bool { return !c.Leased() })
+		open.undoable = open.undoable || slices.ContainsFunc(r.Changes, func(c history.KeyChange) bool { return !c.Leased() })
 	}
 }
 
@@ -168,7 +168,7 @@ type row struct {
 const sameKey = math.MaxInt
 
 // skip records a revision that belongs to another row.
-func (w *row) skip(r *kv.Revision) {
+func (w *row) skip(r *history.Revision) {
 	for i := range r.Changes {
 		c := &r.Changes[i]
 		switch {
@@ -194,14 +194,14 @@ func (w *row) note(key string) {
 }
 
 // accepts reports whether an earlier revision with the row's pattern can join it.
-func (w *row) accepts(r *kv.Revision) bool {
+func (w *row) accepts(r *history.Revision) bool {
 	// Undoing a wrong value must not delete the key, and after a delete it would be unclear which value to bring back.
-	startsOrEndsKey := func(c kv.KeyChange) bool { return w.has(c.Key) && (c.Deleted || c.Created()) }
+	startsOrEndsKey := func(c history.KeyChange) bool { return w.has(c.Key) && (c.Deleted || c.Created()) }
 	if slices.ContainsFunc(r.Changes, startsOrEndsKey) {
 		return false
 	}
 
-	createsDeleted := func(c kv.KeyChange) bool { return c.Key == w.deleted && c.Created() }
+	createsDeleted := func(c history.KeyChange) bool { return c.Key == w.deleted && c.Created() }
 	if !slices.ContainsFunc(r.Changes, createsDeleted) {
 		w.note(w.deleted)
 	}

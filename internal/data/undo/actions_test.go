@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -19,7 +20,7 @@ func newState(t *testing.T, script string, archived bool) *kv.State {
 	t.Helper()
 	s := kv.NewState()
 	if archived {
-		apply(t, s, kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 1 << 30}})
+		apply(t, s, kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 1 << 30}})
 	}
 	for line := range strings.SplitSeq(script, ";") {
 		fields := strings.Fields(line)

@@ -5,12 +5,12 @@ import (
 	"strings"
 
 	"pontoon/api"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 )
 
 // Log is the part of a history that a client asks for.
 type Log struct {
-	History kv.History
+	History history.History
 	// Readable reports whether the client may read a key. Other keys never affect the result, not even which revisions
 	// form a row.
 	Readable func(key string) bool
@@ -30,7 +30,7 @@ type Range struct{ First, Last int64 }
 
 // backward calls visit for each revision in a range, newest first, until it returns false. The revisions have only the
 // changes that the client may read; those without any are skipped.
-func (l *Log) backward(within Range, visit func(*kv.Revision) bool) error {
+func (l *Log) backward(within Range, visit func(*history.Revision) bool) error {
 	for r := range l.History.Backward(within.Last) {
 		if r.Number < within.First {
 			break
@@ -38,7 +38,7 @@ func (l *Log) backward(within Range, visit func(*kv.Revision) bool) error {
 		if err := l.Stop(); err != nil {
 			return err
 		}
-		keep(r, func(c *kv.KeyChange) bool { return l.Readable(c.Key) })
+		keep(r, func(c *history.KeyChange) bool { return l.Readable(c.Key) })
 		if len(r.Changes) > 0 && !visit(r) {
 			break
 		}
@@ -47,7 +47,7 @@ func (l *Log) backward(within Range, visit func(*kv.Revision) bool) error {
 }
 
 // keep removes the changes for which f returns false.
-func keep(r *kv.Revision, f func(*kv.KeyChange) bool) {
+func keep(r *history.Revision, f func(*history.KeyChange) bool) {
 	kept := r.Changes[:0]
 	for i := range r.Changes {
 		if f(&r.Changes[i]) {
@@ -58,7 +58,7 @@ func keep(r *kv.Revision, f func(*kv.KeyChange) bool) {
 }
 
 // selects reports whether a change has a selected key and a selected type.
-func (l *Log) selects(c *kv.KeyChange) bool {
+func (l *Log) selects(c *history.KeyChange) bool {
 	if c.Deleted && l.NoDeletes || !c.Deleted && l.NoPuts {
 		return false
 	}
@@ -70,7 +70,7 @@ func (l *Log) selects(c *kv.KeyChange) bool {
 func (l *Log) Before(within Range) (*api.Action, Source, error) {
 	var all summary
 	old := oldVersions{keepLatest: l.NoPuts}
-	err := l.backward(within, func(r *kv.Revision) bool {
+	err := l.backward(within, func(r *history.Revision) bool {
 		keep(r, l.selects)
 		if len(r.Changes) > 0 {
 			all.prepend(r, l.History.Time(r.Number))
@@ -114,7 +114,7 @@ type oldVersions struct {
 
 // goBack records the versions before the changes of a revision. No key is looked up after the range's first revision,
 // so its keys are not indexed. That halves the memory for a single huge delete.
-func (o *oldVersions) goBack(r *kv.Revision, isFirst bool) {
+func (o *oldVersions) goBack(r *history.Revision, isFirst bool) {
 	if o.index == nil {
 		o.index = map[string]int{}
 		o.versions = make([]Version, 0, len(r.Changes))
@@ -136,7 +136,7 @@ func (o *oldVersions) goBack(r *kv.Revision, isFirst bool) {
 }
 
 // versionBefore returns the version that a change at the given revision replaced or deleted.
-func versionBefore(c *kv.KeyChange, revision int64) Version {
+func versionBefore(c *history.KeyChange, revision int64) Version {
 	v := Version{Key: c.Key}
 	if before, existed := c.Before(); existed {
 		v = versionOf(&before)

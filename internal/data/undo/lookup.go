@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"pontoon/api"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 )
 
@@ -16,7 +17,7 @@ import (
 
 // LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none.
 func (l *Log) LatestChange(to int64) (revision int64, err error) {
-	err = l.backward(Range{Last: to}, func(r *kv.Revision) bool {
+	err = l.backward(Range{Last: to}, func(r *history.Revision) bool {
 		keep(r, l.selects)
 		if len(r.Changes) > 0 {
 			revision = r.Number
@@ -60,7 +61,7 @@ func (l *Log) Candidates(base *kv.View) (Candidates, error) {
 func (l *Log) latestDeletes(base *kv.View) (revisions map[int64]bool, leased []Version, err error) {
 	revisions = map[int64]bool{}
 	seen := map[uint64]bool{} // hashes of keys
-	err = l.backward(Range{Last: base.Revision()}, func(r *kv.Revision) bool {
+	err = l.backward(Range{Last: base.Revision()}, func(r *history.Revision) bool {
 		keep(r, l.selects)
 		for _, c := range r.Changes {
 			hash := xxhash.Sum64String(c.Key)

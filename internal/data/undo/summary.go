@@ -7,7 +7,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"pontoon/api"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 )
 
 // summary counts the keys of revisions, from the last revision to the first.
@@ -20,7 +20,7 @@ type summary struct {
 func (s *summary) has(key string) bool { return s.keys[xxhash.Sum64String(key)] }
 
 // prepend adds an earlier revision, which has at least one change.
-func (s *summary) prepend(r *kv.Revision, at time.Time) {
+func (s *summary) prepend(r *history.Revision, at time.Time) {
 	if s.keys == nil {
 		s.keys = map[uint64]bool{}
 		s.scope = scope{prefix: r.Changes[0].Key, isKey: true}
@@ -29,7 +29,7 @@ func (s *summary) prepend(r *kv.Revision, at time.Time) {
 		s.By = r.Author
 	}
 	if s.By != r.Author {
-		s.By = kv.AuthorUnknown
+		s.By = history.AuthorUnknown
 	}
 	s.FirstRevision = r.Number
 	s.Time = at
@@ -52,7 +52,7 @@ func (s *summary) prepend(r *kv.Revision, at time.Time) {
 // action returns the summary as clients see it.
 func (s *summary) action() api.Action {
 	a := s.Action
-	if a.By == kv.AuthorExpiry {
+	if a.By == history.AuthorExpiry {
 		a.By = ""
 		a.Expired = true
 	}
@@ -74,7 +74,7 @@ type scope struct {
 const maxShownBytes = 256
 
 // including returns a scope that also contains the keys of a revision.
-func (s scope) including(r *kv.Revision) scope {
+func (s scope) including(r *history.Revision) scope {
 	if s.isKey && len(r.Changes) == 1 && r.Changes[0].Key == s.prefix && len(s.prefix) <= maxShownBytes {
 		return s
 	}
@@ -93,7 +93,7 @@ func CommonFolder(a, b string) string { return folderOf(commonPrefix(a, b)) }
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
 // prefixOf returns the common prefix of the keys of a revision, which are sorted.
-func prefixOf(r *kv.Revision) string {
+func prefixOf(r *history.Revision) string {
 	return commonPrefix(r.Changes[0].Key, r.Changes[len(r.Changes)-1].Key)
 }
 

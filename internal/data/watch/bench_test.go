@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -38,7 +38,7 @@ func BenchmarkPublish(b *testing.B) {
 					awake = append(awake, w)
 				}
 			}
-			events := []kv.Event{{Entry: record.Entry{Key: row.key, Value: make([]byte, 100)}}}
+			events := []history.Event{{Entry: record.Entry{Key: row.key, Value: make([]byte, 100)}}}
 			var batch [4]Message
 			revision := int64(0)
 			b.ReportAllocs()
@@ -72,9 +72,9 @@ func BenchmarkPublishLarge(b *testing.B) {
 		}
 		watchers = append(watchers, w)
 	}
-	var events []kv.Event
+	var events []history.Event
 	for i := range 10_000 {
-		events = append(events, kv.Event{Entry: record.Entry{Key: fmt.Sprintf("job/%05d", i)}})
+		events = append(events, history.Event{Entry: record.Entry{Key: fmt.Sprintf("job/%05d", i)}})
 	}
 	var batch [4]Message
 	revision := int64(0)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 )
 
 // Cursor is the position of one watch in the sequence of revisions. It replays the history, and then follows new
@@ -80,7 +80,7 @@ func (c *Cursor) Unsubscribe() {
 }
 
 // Check returns an *errs.CompactedError if h no longer has all revisions that the cursor needs.
-func (c *Cursor) Check(h kv.History) error {
+func (c *Cursor) Check(h history.History) error {
 	if c.Next() <= h.Compacted() {
 		return &errs.CompactedError{Compact: h.Compacted()}
 	}
@@ -94,7 +94,7 @@ func (c *Cursor) Check(h kv.History) error {
 //
 // w is the watcher that was created together with h, or nil. If Replay reaches the end of h, the cursor follows w from
 // then on; otherwise Replay closes w. The only possible error comes from Check.
-func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matches bool) bool) (iter.Seq[*kv.Event], error) {
+func (c *Cursor) Replay(h history.History, w *Watcher, visit func(e *history.Event, matches bool) bool) (iter.Seq[*history.Event], error) {
 	c.watcher = w
 	if err := c.Check(h); err != nil {
 		c.Unsubscribe()
@@ -103,7 +103,7 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 
 	first := c.Next()
 	last := h.Revision() // lowered below if visit stops the replay
-	expand := func(e kv.Event, size int) (next, prev bool) {
+	expand := func(e history.Event, size int) (next, prev bool) {
 		needsValue := !e.Deleted || c.Prev
 		if e.Revision > last || !needsValue || !c.filter.Wants(&e) {
 			return false, false
@@ -116,15 +116,15 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 		}
 		return true, c.Prev
 	}
-	scan := func(f func(e *kv.Event, matches bool) bool) {
-		var current kv.Event // a pointer to the parameter below would cost an allocation per event
-		h.Scan(first, expand, func(e kv.Event) bool {
+	scan := func(f func(e *history.Event, matches bool) bool) {
+		var current history.Event // a pointer to the parameter below would cost an allocation per event
+		h.Scan(first, expand, func(e history.Event) bool {
 			current = e
 			return e.Revision <= last && f(&current, c.filter.Wants(&current))
 		})
 	}
 
-	scan(func(e *kv.Event, matches bool) bool {
+	scan(func(e *history.Event, matches bool) bool {
 		if !visit(e, matches) {
 			last = e.Revision
 		}
@@ -135,8 +135,8 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 	}
 	c.delivered = max(c.delivered, last)
 
-	return func(yield func(*kv.Event) bool) {
-		scan(func(e *kv.Event, matches bool) bool { return !matches || yield(e) })
+	return func(yield func(*history.Event) bool) {
+		scan(func(e *history.Event, matches bool) bool { return !matches || yield(e) })
 	}, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -19,7 +20,7 @@ type cursorModel struct {
 	filter    Filter
 	start     int64 // the first revision that the cursor must return
 	cursor    *Cursor
-	reference []kv.Event
+	reference []history.Event
 	got       []string
 	delivered int64 // as of the previous check
 	skipped   bool  // a restore has skipped the start revision
@@ -27,7 +28,7 @@ type cursorModel struct {
 }
 
 // text returns what the cursor must preserve of an event.
-func (m *cursorModel) text(e *kv.Event) string {
+func (m *cursorModel) text(e *history.Event) string {
 	text := fmt.Sprintf("%d:%q=%q:%v", e.Revision, e.Entry.Key, e.Entry.Value, e.Deleted)
 	if m.cursor.Prev {
 		text += fmt.Sprintf(" was %q", e.Prev.Value)
@@ -45,7 +46,7 @@ func (m *cursorModel) write(t *rapid.T) {
 		}
 	}
 	m.apply(command)
-	m.state.History().Events(next, func(e kv.Event) bool {
+	m.state.History().Events(next, func(e history.Event) bool {
 		if m.filter.Wants(&e) {
 			m.reference = append(m.reference, e)
 		}
@@ -83,7 +84,7 @@ func (m *cursorModel) read(t *rapid.T, limit int, subscribe bool, meanwhile func
 	}
 	meanwhile()
 	var visited, returned []string
-	events, err := m.cursor.Replay(h, w, func(e *kv.Event, matches bool) bool {
+	events, err := m.cursor.Replay(h, w, func(e *history.Event, matches bool) bool {
 		if limit--; matches {
 			visited = append(visited, m.text(e))
 		}

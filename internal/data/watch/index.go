@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sort"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -48,7 +48,7 @@ type index struct {
 	prefixes []int // number of prefixes by their length
 
 	// Used while a revision is published. The slices keep their capacity.
-	events   []kv.Event
+	events   []history.Event
 	touched  []*term
 	watchers []*Watcher
 }
@@ -118,7 +118,7 @@ func (x *index) remove(w *Watcher) {
 }
 
 // match returns the watchers with a term that matches at least one event. Call reset afterwards.
-func (x *index) match(events []kv.Event) []*Watcher {
+func (x *index) match(events []history.Event) []*Watcher {
 	if len(x.all) == 0 {
 		return nil
 	}
@@ -178,7 +178,7 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 		}
 		m = t.message
 	} else {
-		var events []kv.Event
+		var events []history.Event
 		for i := range x.events {
 			if slices.ContainsFunc(w.matched, func(t *term) bool { return t.from <= i && i < t.to }) {
 				events = append(events, x.events[i])
@@ -190,7 +190,7 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 	if !w.noPuts && !w.noDeletes {
 		return m
 	}
-	unwanted := func(e kv.Event) bool {
+	unwanted := func(e history.Event) bool {
 		if e.Deleted {
 			return w.noDeletes
 		}
@@ -202,7 +202,7 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 	return newMessage(revision, slices.DeleteFunc(slices.Clone(m.events), unwanted))
 }
 
-func newMessage(revision int64, events []kv.Event) Message {
+func newMessage(revision int64, events []history.Event) Message {
 	m := Message{Revision: revision, events: events}
 	for i := range events {
 		e := &events[i]
@@ -213,7 +213,7 @@ func newMessage(revision int64, events []kv.Event) Message {
 
 // eventRange returns events[from:to] for a queue. It copies them unless they are all events of the revision: a slice
 // of the original array would keep the whole array in memory, which the queue's limit does not take into account.
-func (x *index) eventRange(from, to int) []kv.Event {
+func (x *index) eventRange(from, to int) []history.Event {
 	if from == 0 && to == len(x.events) {
 		return x.events
 	}

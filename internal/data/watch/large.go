@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"sync"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -27,13 +27,13 @@ func (h *Hub) SetLargest(bytes int64) { h.limits.largest = bytes }
 // kept has histories that the state has dropped before they were published.
 type kept struct {
 	sync.Mutex
-	histories []kv.History // in ascending order of revision
+	histories []history.History // in ascending order of revision
 }
 
 // Keep is called before the state compacts the history through revision to. It stores changes for PublishHistory if
 // some of these revisions have not been published, and reports whether it did. It never waits for the publisher. If the
 // publisher is too far behind, Keep discards the oldest changes, and the watchers are dropped.
-func (h *Hub) Keep(changes kv.History, to int64) bool {
+func (h *Hub) Keep(changes history.History, to int64) bool {
 	if h.Len() == 0 || to <= h.Published() {
 		return false
 	}
@@ -54,7 +54,7 @@ func (h *Hub) Keep(changes kv.History, to int64) bool {
 // Discard forgets all changes that were kept, because they are wrong.
 func (h *Hub) Discard() { h.kept.take() }
 
-func (k *kept) take() []kv.History {
+func (k *kept) take() []history.History {
 	k.Lock()
 	defer k.Unlock()
 	all := k.histories
@@ -63,13 +63,13 @@ func (k *kept) take() []kv.History {
 }
 
 // isLarge reports whether the events of a revision exceed the limit of a queue.
-func (h *Hub) isLarge(c kv.Changes) bool {
+func (h *Hub) isLarge(c history.Changes) bool {
 	_, limit := h.queueLimits()
 	return int64(c.Len())*eventBytes+c.Bytes() > limit
 }
 
 // publishLarge is Publish for a revision that exceeds the limit of a queue.
-func (h *Hub) publishLarge(c kv.Changes) {
+func (h *Hub) publishLarge(c history.Changes) {
 	revision := c.Revision()
 	fits := c.Bytes() <= cmp.Or(h.limits.largest, MaxLargeBytes)
 	if fits {
@@ -88,7 +88,7 @@ func (h *Hub) publishLarge(c kv.Changes) {
 		if revision <= w.after {
 			continue
 		}
-		var wanted kv.Changes
+		var wanted history.Changes
 		switch {
 		case w.noPuts && w.noDeletes:
 			continue
@@ -115,7 +115,7 @@ func (h *Hub) publishLarge(c kv.Changes) {
 }
 
 // matching returns the changes that match the terms of w, without duplicates.
-func (w *Watcher) matching(c kv.Changes) (parts []kv.Changes) {
+func (w *Watcher) matching(c history.Changes) (parts []history.Changes) {
 	spans := make([]record.Span, len(w.terms))
 	for i, t := range w.terms {
 		spans[i] = t.keys

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -18,7 +19,7 @@ type store struct {
 
 func newStore(t tester, h *Hub) *store {
 	s := &store{t, kv.NewState(), h}
-	s.state.BeforeDrop(func(changes kv.History, to int64) { h.Keep(changes, to) })
+	s.state.BeforeDrop(func(changes history.History, to int64) { h.Keep(changes, to) })
 	return s
 }
 
@@ -36,7 +37,7 @@ func (s *store) apply(commands ...kv.Command) {
 func (s *store) publish() { s.hub.PublishHistory(s.state.History(), s.hub.Published()+1) }
 
 // noHistory makes the state drop each revision at once.
-var noHistory = kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}}
+var noHistory = kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{}}
 
 // atomically returns a command for one revision with the given keys. A leading minus deletes a key.
 func atomically(keys ...string) kv.Command {

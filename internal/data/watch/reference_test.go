@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -48,7 +49,7 @@ func (n *referenceHub) skip(revision int64) bool {
 	return true
 }
 
-func (n *referenceHub) publish(revision int64, events []kv.Event, large bool) {
+func (n *referenceHub) publish(revision int64, events []history.Event, large bool) {
 	if revision <= n.published {
 		return
 	}
@@ -127,10 +128,10 @@ func genFilter(t *rapid.T) Filter {
 	return f
 }
 
-func genEvents(t *rapid.T, revision int64) []kv.Event {
+func genEvents(t *rapid.T, revision int64) []history.Event {
 	keys := rapid.SliceOfNDistinct(rapid.StringMatching(`[ab]{1,4}`), 1, 8, rapid.ID[string]).Draw(t, "changed")
 	slices.Sort(keys)
-	var events []kv.Event
+	var events []history.Event
 	for _, key := range keys {
 		e := event(revision, key)
 		e.Deleted = rapid.Bool().Draw(t, "deleted")
@@ -141,7 +142,7 @@ func genEvents(t *rapid.T, revision int64) []kv.Event {
 }
 
 // changesOf returns events as a state has them.
-func changesOf(t *rapid.T, revision int64, events []kv.Event) (c kv.Changes) {
+func changesOf(t *rapid.T, revision int64, events []history.Event) (c history.Changes) {
 	var before, keys []string
 	for _, e := range events {
 		if e.Deleted {

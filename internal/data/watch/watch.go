@@ -41,7 +41,7 @@ import (
 	"unsafe"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -52,7 +52,7 @@ const (
 )
 
 // eventBytes is the size of an event without its keys and values. It matters for revisions with many small events.
-const eventBytes = int64(unsafe.Sizeof(kv.Event{}))
+const eventBytes = int64(unsafe.Sizeof(history.Event{}))
 
 // Filter selects the events whose key is in any of its spans. An event that matches several of them is delivered once.
 type Filter struct {
@@ -63,7 +63,7 @@ type Filter struct {
 
 // Wants reports whether e matches. It is for reading old events from the history. A Hub does not use it, because its
 // index is faster with many watchers.
-func (f *Filter) Wants(e *kv.Event) bool {
+func (f *Filter) Wants(e *history.Event) bool {
 	if e.Deleted && f.NoDeletes {
 		return false
 	}
@@ -76,14 +76,14 @@ func (f *Filter) Wants(e *kv.Event) bool {
 // Message has the events of one revision that a watcher wants: at least one, sorted by key.
 type Message struct {
 	Revision int64
-	events   []kv.Event
-	large    []kv.Changes // replaces events in a large revision; see publishLarge
-	size     int64        // the size of events in bytes, which counts against the limit of a queue
+	events   []history.Event
+	large    []history.Changes // replaces events in a large revision; see publishLarge
+	size     int64             // the size of events in bytes, which counts against the limit of a queue
 }
 
 // Events returns the events of the messages, in order. The caller must not modify them.
-func Events(messages ...Message) iter.Seq[*kv.Event] {
-	return func(yield func(*kv.Event) bool) {
+func Events(messages ...Message) iter.Seq[*history.Event] {
+	return func(yield func(*history.Event) bool) {
 		for _, m := range messages {
 			for i := range m.events {
 				if !yield(&m.events[i]) {
@@ -179,7 +179,7 @@ func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 // Publish delivers the events of one revision. They must be sorted by key, with at most one event per key, and the
 // caller must not modify them afterwards. Revisions must ascend; those up to Published are ignored. Publish does not
 // wait for readers: watchers whose queues are full are dropped.
-func (h *Hub) Publish(revision int64, events []kv.Event) {
+func (h *Hub) Publish(revision int64, events []history.Event) {
 	h.mu.Lock()
 	if h.mu.closed || revision <= h.published.Load() { // after Close, published must not advance: nothing is delivered
 		h.mu.Unlock()
@@ -215,7 +215,7 @@ func (h *Hub) finish(revision int64, dropped []*Watcher) {
 
 // PublishHistory publishes the changes from revision next on, first those that were kept for it (see Keep). If some of
 // them are missing, all watchers are dropped.
-func (h *Hub) PublishHistory(changes kv.History, next int64) {
+func (h *Hub) PublishHistory(changes history.History, next int64) {
 	for _, kept := range h.kept.take() {
 		h.publishHistory(kept, next)
 	}
@@ -240,7 +240,7 @@ func (h *Hub) announce(compacted int64) {
 	}
 }
 
-func (h *Hub) publishHistory(changes kv.History, next int64) {
+func (h *Hub) publishHistory(changes history.History, next int64) {
 	if h.Skip(changes.Revision()) {
 		return
 	}
@@ -256,7 +256,7 @@ func (h *Hub) publishHistory(changes kv.History, next int64) {
 		if h.isLarge(c) {
 			h.publishLarge(c)
 		} else {
-			h.Publish(c.Revision(), slices.AppendSeq(make([]kv.Event, 0, c.Len()), c.Events()))
+			h.Publish(c.Revision(), slices.AppendSeq(make([]history.Event, 0, c.Len()), c.Events()))
 		}
 	}
 	if last := changes.Revision(); last > h.Published() { // some revisions have no events

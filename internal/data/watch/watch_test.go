@@ -10,18 +10,18 @@ import (
 	"unsafe"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
 // event returns a put, or a delete if key has a leading minus.
-func event(revision int64, key string) kv.Event {
+func event(revision int64, key string) history.Event {
 	key, deleted := strings.CutPrefix(key, "-")
-	return kv.Event{Revision: revision, Deleted: deleted, Entry: record.Entry{Key: key, ModRevision: revision}}
+	return history.Event{Revision: revision, Deleted: deleted, Entry: record.Entry{Key: key, ModRevision: revision}}
 }
 
 func publish(h *Hub, revision int64, keys ...string) {
-	var events []kv.Event
+	var events []history.Event
 	for _, key := range keys {
 		events = append(events, event(revision, key))
 	}
@@ -126,7 +126,7 @@ func TestFilter(t *testing.T) {
 			if got, st := takeAll(watchers[i], 1+i%3); got != row.want || st.Delivered != 3 || st.Dropped || st.Closed {
 				t.Errorf("%s (together: %v): got %q, %+v, want %q", row.name, together, got, st, row.want)
 			}
-			for _, e := range []kv.Event{event(1, "a"), event(2, "-b"), event(3, "-ab"), event(3, "b/x")} {
+			for _, e := range []history.Event{event(1, "a"), event(2, "-b"), event(3, "-ab"), event(3, "b/x")} {
 				name := e.Entry.Key
 				if e.Deleted {
 					name = "-" + name
@@ -344,10 +344,10 @@ func TestClosedWatcherQueuesNothing(t *testing.T) {
 }
 
 func TestQueueCountsBytes(t *testing.T) {
-	large := func(revision int64, bytes int) []kv.Event {
+	large := func(revision int64, bytes int) []history.Event {
 		e := event(revision, "a")
 		e.Entry.Value, e.Prev.Value = make([]byte, bytes/2), make([]byte, bytes/2)
-		return []kv.Event{e}
+		return []history.Event{e}
 	}
 	h := &Hub{}
 	h.SetQueue(100, 10_000)
@@ -438,14 +438,14 @@ func TestEventsAreShared(t *testing.T) {
 	h := &Hub{}
 	a, b := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
 	one := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a1")}}, 0)
-	events := []kv.Event{event(1, "a1"), event(1, "a2"), event(1, "b1"), event(1, "b2"), event(1, "b3")}
+	events := []history.Event{event(1, "a1"), event(1, "a2"), event(1, "b1"), event(1, "b2"), event(1, "b3")}
 	h.Publish(1, events)
-	take := func(w *Watcher) []kv.Event {
+	take := func(w *Watcher) []history.Event {
 		var batch [1]Message
 		w.Take(batch[:])
 		return batch[0].events
 	}
-	inside := func(part []kv.Event) bool {
+	inside := func(part []history.Event) bool {
 		at := uintptr(unsafe.Pointer(&part[0]))
 		return at >= uintptr(unsafe.Pointer(&events[0])) && at <= uintptr(unsafe.Pointer(&events[4]))
 	}
@@ -465,7 +465,7 @@ func TestPublishDoesNotAllocate(t *testing.T) {
 			Spans: []record.Span{record.SingleKey(fmt.Sprint("k", i)), record.Prefix(fmt.Sprint("p", i)), {Start: "s", End: "t"}},
 		}, 0)
 	}
-	events := []kv.Event{event(1, "other"), event(1, "pother")}
+	events := []history.Event{event(1, "other"), event(1, "pother")}
 	revision := int64(0)
 	if n := testing.AllocsPerRun(100, func() { revision++; h.Publish(revision, events) }); n != 0 {
 		t.Errorf("%v allocations for events that match no watcher", n)

@@ -13,6 +13,7 @@ import (
 
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -20,9 +21,9 @@ import (
 // etcdSnapshot returns a snapshot with a user, a key with a lease, and another key that comes first.
 func etcdSnapshot(t *testing.T) []byte {
 	t.Helper()
-	put := func(revision int64, key string, lease int64) *kv.Event {
+	put := func(revision int64, key string, lease int64) *history.Event {
 		e := record.Entry{Key: key, Value: []byte("v"), Lease: lease, CreateRevision: revision, ModRevision: revision, Version: 1}
-		return &kv.Event{Revision: revision, Entry: e}
+		return &history.Event{Revision: revision, Entry: e}
 	}
 	l := kv.NewLoader(0)
 	err := errors.Join(

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/etcdsnap"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
@@ -33,7 +33,7 @@ type eventID struct {
 }
 
 // encode returns an encoded event. The caller must not modify the result.
-func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
+func (c *eventCache) encode(e *history.Event, prev bool) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	id := eventID{e.Revision, e.Entry.Key, prev}
@@ -54,7 +54,7 @@ func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
 }
 
 // appendEvent appends an event to an encoded pb.WatchResponse, with the previous entry if prev is set.
-func appendEvent(data []byte, e *kv.Event, prev bool) []byte {
+func appendEvent(data []byte, e *history.Event, prev bool) []byte {
 	out := &mvccpb.Event{Kv: etcdsnap.KeyValue(&e.Entry)}
 	if e.Deleted {
 		out.Type = mvccpb.Event_DELETE
@@ -68,7 +68,7 @@ func appendEvent(data []byte, e *kv.Event, prev bool) []byte {
 }
 
 // encodedSize returns a close upper bound on the number of bytes that appendEvent appends.
-func encodedSize(e *kv.Event, prev bool) int {
+func encodedSize(e *history.Event, prev bool) int {
 	size := numberSize(int64(mvccpb.Event_DELETE)) + entrySize(&e.Entry)
 	if prev && e.Prev.ModRevision != 0 {
 		size += entrySize(&e.Prev)

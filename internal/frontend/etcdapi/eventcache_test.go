@@ -6,15 +6,15 @@ import (
 	"strings"
 	"testing"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
 
 // All watches share an encoded event, unless only some of them get the previous entry.
 func TestEventCache(t *testing.T) {
 	var c eventCache
-	event := func(revision int64, value string) *kv.Event {
-		return &kv.Event{
+	event := func(revision int64, value string) *history.Event {
+		return &history.Event{
 			Revision: revision, Entry: record.Entry{Key: "a", Value: []byte(value), ModRevision: revision},
 			Prev: record.Entry{Key: "a", Value: []byte("old"), ModRevision: 1},
 		}
@@ -49,7 +49,7 @@ func TestEncodedSize(t *testing.T) {
 		Version:        math.MaxInt64,
 		Lease:          math.MaxInt64,
 	}
-	events := []kv.Event{{Entry: small}, {Entry: small, Prev: small}, {Entry: large, Prev: large, Deleted: true}}
+	events := []history.Event{{Entry: small}, {Entry: small, Prev: small}, {Entry: large, Prev: large, Deleted: true}}
 	for i, e := range events {
 		for _, prev := range []bool{false, true} {
 			padding := encodedSize(&e, prev) - len(appendEvent(nil, &e, prev))

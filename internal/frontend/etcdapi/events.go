@@ -5,7 +5,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/frontend"
 )
 
@@ -16,7 +16,7 @@ import (
 type eventMessage struct {
 	*pb.WatchResponse
 	watch  *oneWatch
-	events iter.Seq[*kv.Event]
+	events iter.Seq[*history.Event]
 	cache  *eventCache // Nil for events from the history, which other watches are unlikely to need.
 
 	fragments []fragment // The message is sent once for each of these.
@@ -34,7 +34,7 @@ type fragment struct {
 }
 
 // load sets the events, and divides them into fragments. Unless the client accepts several, there is at most one.
-func (m *eventMessage) load(w *oneWatch, events iter.Seq[*kv.Event], cache *eventCache) {
+func (m *eventMessage) load(w *oneWatch, events iter.Seq[*history.Event], cache *eventCache) {
 	m.WatchId = w.id
 	m.watch = w
 	m.events = events
@@ -44,7 +44,7 @@ func (m *eventMessage) load(w *oneWatch, events iter.Seq[*kv.Event], cache *even
 }
 
 // measure adds an event to the last fragment, or to a new one.
-func (m *eventMessage) measure(e *kv.Event) (more bool) {
+func (m *eventMessage) measure(e *history.Event) (more bool) {
 	size := encodedSize(e, m.watch.prev)
 	if len(m.fragments) == 0 {
 		m.fragments = append(m.fragments, fragment{first: 0, next: 1, size: size})
@@ -78,7 +78,7 @@ func (m *eventMessage) append(data []byte) []byte {
 }
 
 // encode appends an event to m.encoded if it belongs to the current fragment.
-func (m *eventMessage) encode(e *kv.Event) (more bool) {
+func (m *eventMessage) encode(e *history.Event) (more bool) {
 	switch {
 	case m.visited < m.current.first: // it was sent in an earlier fragment
 	case m.cache != nil:

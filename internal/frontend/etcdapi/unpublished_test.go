@@ -7,6 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 )
 
@@ -104,7 +105,7 @@ func TestWatchOutlivesHistory(t *testing.T) {
 	n.Lagging.Store(true)
 	n.put(t, "a/1", "x", "a/2", "x", "b", "x") // revisions 2 to 4
 	n.do(t, kv.Command{Op: kv.OpEraseHistory})
-	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}})
+	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{}})
 	n.do(t, kv.Command{Op: kv.OpDeleteRange})
 	n.do(t, kv.Command{Op: kv.OpBumpRevision, Revision: 100})
 	n.Publish()

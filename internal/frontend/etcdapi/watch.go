@@ -15,7 +15,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -55,7 +55,7 @@ type watchStream struct {
 		taken   []watch.Message // the part of buffer that is being sent
 		message eventMessage
 	}
-	takenEvents iter.Seq[*kv.Event] // the events in mu.taken
+	takenEvents iter.Seq[*history.Event] // the events in mu.taken
 
 	wake  chan struct{} // holds a value if some watches are ready
 	ready struct {
@@ -130,7 +130,7 @@ func (s *Server) newWatchStream(c *frontend.Request, stream pb.Watch_WatchServer
 	ws.ctx, ws.fail = context.WithCancelCause(stream.Context())
 	ws.mu.watches = map[int64]*oneWatch{}
 	ws.mu.message.WatchResponse = &pb.WatchResponse{Header: &pb.ResponseHeader{}}
-	ws.takenEvents = func(yield func(*kv.Event) bool) { watch.Events(ws.mu.taken...)(yield) }
+	ws.takenEvents = func(yield func(*history.Event) bool) { watch.Events(ws.mu.taken...)(yield) }
 	return ws
 }
 
@@ -343,7 +343,7 @@ func (ws *watchStream) takeReady() *oneWatch {
 
 // subscribe creates a watcher that makes w ready whenever it has something to send. It receives the revisions after the
 // history.
-func (ws *watchStream) subscribe(w *oneWatch) (*watch.Watcher, kv.History, error) {
+func (ws *watchStream) subscribe(w *oneWatch) (*watch.Watcher, history.History, error) {
 	watcher, h, _, err := ws.s.node.Subscribe(w.filter, false)
 	if err == nil {
 		watcher.OnWake(func() { ws.setReady(w) })
@@ -411,7 +411,7 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 
 // readHistory loads the next events of a replay. To measure them, it rebuilds old values in buffers that are not
 // reserved. It never waits for the client, so a limit on concurrent calls is enough to bound this memory.
-func (ws *watchStream) readHistory(w *oneWatch) (kv.History, error) {
+func (ws *watchStream) readHistory(w *oneWatch) (history.History, error) {
 	ws.s.replays <- struct{}{}
 	defer func() { <-ws.s.replays }()
 	watcher, h, err := ws.subscribe(w)
@@ -420,7 +420,7 @@ func (ws *watchStream) readHistory(w *oneWatch) (kv.History, error) {
 	}
 
 	var examined, size int
-	events, err := w.cursor.Replay(h, watcher, func(e *kv.Event, matches bool) bool {
+	events, err := w.cursor.Replay(h, watcher, func(e *history.Event, matches bool) bool {
 		examined++
 		if matches {
 			size += encodedSize(e, w.prev)

@@ -10,6 +10,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
@@ -18,7 +19,7 @@ import (
 // This file implements the calls that show what has happened: reads at a time, and lists of the latest changes.
 
 // readHistory returns the history, as recent as the request requires.
-func (c *Call) readHistory() (h kv.History, err error) {
+func (c *Call) readHistory() (h history.History, err error) {
 	err = c.req.Read(func(ctx context.Context) (err error) {
 		h, err = c.api.backend.History(ctx, c.read)
 		return err
@@ -56,7 +57,7 @@ func (c *Call) checkTime() error {
 }
 
 // beyondHistory returns the error for a time or revision that is older than the history.
-func beyondHistory(h kv.History) *errs.Error {
+func beyondHistory(h history.History) *errs.Error {
 	detail := fmt.Sprintf("the history only reaches back to revision %d", h.Compacted())
 	if h.Compacted() == 0 {
 		detail = "the history reaches back to the empty store at revision 1"
@@ -148,7 +149,7 @@ func (c *Call) selection() (undo.Selection, error) {
 
 // changeLog returns the changes in h that the request selects and that the client may read. An empty selection means
 // all keys.
-func (c *Call) changeLog(h kv.History, keys undo.Selection) (*undo.Log, error) {
+func (c *Call) changeLog(h history.History, keys undo.Selection) (*undo.Log, error) {
 	readable := c.req.Token.Rights.Readable()
 	if err := c.req.CheckRead(readable...); err != nil { // so that the request ends if the client loses a right
 		return nil, err

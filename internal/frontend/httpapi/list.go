@@ -14,6 +14,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/record"
@@ -208,14 +209,14 @@ func (c *Call) deleteRange() error {
 // keyHistory serves GET /v1/kv/{key}?history=N. It sends each version before it rebuilds the next one, so it needs
 // memory only for the largest event.
 func (c *Call) keyHistory(key string) error {
-	var h kv.History
+	var h history.History
 	var only record.Entry // the current version, if the key has not changed since the oldest event
 	err := c.req.Read(func(ctx context.Context) (err error) {
 		if h, err = c.api.backend.History(ctx, c.read); err != nil {
 			return err
 		}
 		changed := false
-		h.KeyEvents(key, func(kv.Event) bool {
+		h.KeyEvents(key, func(history.Event) bool {
 			changed = true
 			return false
 		})
@@ -242,7 +243,7 @@ func (c *Call) keyHistory(key string) error {
 }
 
 // startHistory starts an api.History, up to its first item.
-func (c *Call) startHistory(h kv.History) *pieces {
+func (c *Call) startHistory(h history.History) *pieces {
 	c.setRevision(h.Revision())
 	p := c.startPieces(headerJSON)
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"compact_revision":%d,"items":[`, h.Revision(), h.Compacted())
@@ -251,7 +252,7 @@ func (c *Call) startHistory(h kv.History) *pieces {
 
 // versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also provides
 // the version that preceded it. oldest is the only version if the key has no events, and otherwise zero.
-func (p *pieces) versions(h kv.History, key string, oldest record.Entry) (err error) {
+func (p *pieces) versions(h history.History, key string, oldest record.Entry) (err error) {
 	c := p.c
 	sent := 0
 	add := func(e api.Entry, held int) bool {
@@ -268,7 +269,7 @@ func (p *pieces) versions(h kv.History, key string, oldest record.Entry) (err er
 
 	more := true
 	if oldest.ModRevision == 0 {
-		h.KeyEvents(key, func(e kv.Event) bool {
+		h.KeyEvents(key, func(e history.Event) bool {
 			shown := kvjson.Entry(&e.Entry)
 			if e.Deleted {
 				shown = api.Entry{Key: key, ModRevision: e.Revision, Deleted: true}

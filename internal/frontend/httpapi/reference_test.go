@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
@@ -91,10 +92,10 @@ func (b *referenceBackend) Read(ctx context.Context, o frontend.ReadOptions, who
 	return b.Store.Read(ctx, o, whole, f)
 }
 
-func (b *referenceBackend) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
+func (b *referenceBackend) History(ctx context.Context, o frontend.ReadOptions) (history.History, error) {
 	b.fake.note("history%v", readText(o))
 	if b.fake.err != nil {
-		return kv.History{}, b.fake.err
+		return history.History{}, b.fake.err
 	}
 	return b.Store.History(ctx, o)
 }
@@ -109,9 +110,9 @@ func (b *referenceBackend) Leases(
 	return b.Store.Leases(ctx, from, limit, o)
 }
 
-func (b *referenceBackend) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+func (b *referenceBackend) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
 	if b.fake.err != nil {
-		return nil, kv.History{}, nil, b.fake.err
+		return nil, history.History{}, nil, b.fake.err
 	}
 	return b.Store.Subscribe(f, initial)
 }

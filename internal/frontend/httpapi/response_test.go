@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/record"
@@ -35,7 +36,7 @@ func TestArchivedValues(t *testing.T) {
 	l := testLimits()
 	l.DefaultTimeout = time.Minute
 	h, b := newReferenceAPI(t, l)
-	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 256 << 20, Block: 512 << 10, Recent: 64 << 10}})
+	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 256 << 20, Block: 512 << 10, Recent: 64 << 10}})
 	for range versions {
 		b.do(put("k", strings.Repeat("v", size)))
 	}

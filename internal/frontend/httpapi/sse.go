@@ -5,7 +5,7 @@ import (
 	"strconv"
 
 	"pontoon/api"
-	"pontoon/internal/data/kv"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kvjson"
 )
 
@@ -71,7 +71,7 @@ func (s *changeStream) begin(event string, id, revision int64) {
 }
 
 // event adds an event to the current change.
-func (s *changeStream) event(e *kv.Event) {
+func (s *changeStream) event(e *history.Event) {
 	shown := api.Event{Type: api.EventPut}
 	if e.Deleted {
 		shown.Type = api.EventDelete

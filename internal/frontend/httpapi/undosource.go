@@ -17,6 +17,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/backupfile"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
@@ -115,7 +116,7 @@ func (u *undoCall) fromMoment(state *kv.State) (undo.Source, error) {
 }
 
 // fromChange returns the keys before the change in the request.
-func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
+func (u *undoCall) fromChange(h history.History) (undo.Source, error) {
 	change := u.c.opt.change
 	switch {
 	case change.Last > h.Revision():
@@ -213,7 +214,7 @@ func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, 
 	return func(func(*undo.Version) error) error { return nil }, nil
 }
 
-func (u *undoCall) warnOfOlderChanges(h kv.History) {
+func (u *undoCall) warnOfOlderChanges(h history.History) {
 	start := fmt.Sprint("revision ", h.Compacted()+1)
 	if t := h.FirstTime(); !t.IsZero() {
 		start += " (" + t.Format(time.RFC3339) + ")"
@@ -244,14 +245,14 @@ func (u *undoCall) fromDeleteBeforeHistory(state *kv.State) (undo.Source, error)
 
 // fromBackupAtRevision returns the newest backup up to a revision. A request with a base applies a plan that the user
 // has confirmed, so it must use the same backup as that plan.
-func (u *undoCall) fromBackupAtRevision(h kv.History, revision int64) (undo.Source, error) {
+func (u *undoCall) fromBackupAtRevision(h history.History, revision int64) (undo.Source, error) {
 	return u.fromBackup(h, api.Fallback{LostUntilRevision: revision}, func(b api.Backup) bool {
 		return b.Revision == revision || (b.Revision < revision && !u.c.opt.has(optBase))
 	})
 }
 
 // fromBackup returns the newest complete backup among the suitable ones.
-func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api.Backup) bool) (undo.Source, error) {
+func (u *undoCall) fromBackup(h history.History, lost api.Fallback, suitable func(api.Backup) bool) (undo.Source, error) {
 	b, err := u.findBackup(h, suitable, nil)
 	if errors.Is(err, errNoBackup) {
 		failure := beyondHistory(h)
@@ -272,7 +273,7 @@ func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api
 // useBackup records in the plan that the keys come from a backup, and returns them. The backup may be older
 // than the requested moment, so keys that differ from it may be correct. It is therefore used only to recreate missing
 // keys.
-func (u *undoCall) useBackup(h kv.History, b api.Backup, lost api.Fallback) (undo.Source, error) {
+func (u *undoCall) useBackup(h history.History, b api.Backup, lost api.Fallback) (undo.Source, error) {
 	if u.Overwrite || u.Delete {
 		failure := beyondHistory(h)
 		failure.Detail += "; undo uses backups only to recreate missing keys"
@@ -293,7 +294,7 @@ var (
 
 // findBackup returns the newest suitable backup that is complete, or errNoBackup. Unless wanted is nil, the backup must
 // also have a selected key for which wanted returns true.
-func (u *undoCall) findBackup(h kv.History, suitable func(api.Backup) bool, wanted func(*undo.Version) bool) (api.Backup, error) {
+func (u *undoCall) findBackup(h history.History, suitable func(api.Backup) bool, wanted func(*undo.Version) bool) (api.Backup, error) {
 	backups := u.c.api.backend.Backups()
 	if backups == nil {
 		return api.Backup{}, errNoBackup
@@ -347,7 +348,7 @@ func (u *undoCall) skipUnauthenticated(b api.Backup, err error) {
 	u.warn("The backup %s is not authenticated by the cluster secret and was skipped.", name)
 }
 
-func (u *undoCall) unreadableBackups(h kv.History, err error) error {
+func (u *undoCall) unreadableBackups(h history.History, err error) error {
 	u.c.api.log.Warn("undo could not read the backups", zap.Error(err))
 	reason := "see this member's log"
 	if u.mayListBackups() {
@@ -367,7 +368,7 @@ func (u *undoCall) backupName(b api.Backup) string {
 	return "BACKUP"
 }
 
-func (u *undoCall) encryptedBackup(h kv.History, b api.Backup) error {
+func (u *undoCall) encryptedBackup(h history.History, b api.Backup) error {
 	name := u.backupName(b)
 	failure := beyondHistory(h)
 	failure.Detail += "; the backup of " + b.Time.Format(time.RFC3339) + " is encrypted, so this member cannot read it"

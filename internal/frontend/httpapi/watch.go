@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
@@ -158,10 +159,10 @@ func (c *Call) mayWait() bool {
 }
 
 // subscribe starts a watcher, which the caller must pass to unsubscribe.
-func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
 	slots := &c.api.access.Watches
 	if !c.mayWait() || !slots.Acquire(c.req.Principal(), access.MaxWatches) {
-		return nil, kv.History{}, nil, errs.TooManyWatches
+		return nil, history.History{}, nil, errs.TooManyWatches
 	}
 	w, h, view, err := c.api.backend.Subscribe(f, initial)
 	if err != nil {
@@ -180,7 +181,7 @@ func (c *Call) unsubscribe(w *watch.Watcher) {
 
 // subscribe creates the stream's watcher, which receives the revisions after the history. The view is nil without
 // initial=true.
-func (s *watchStream) subscribe() (h kv.History, view *kv.View, err error) {
+func (s *watchStream) subscribe() (h history.History, view *kv.View, err error) {
 	s.watcher, h, view, err = s.c.subscribe(s.filter, s.c.opt.isOn(optInitial))
 	if err != nil {
 		return h, nil, err
@@ -270,7 +271,7 @@ func (s *watchStream) initial(entries []record.Entry, revision int64, more bool)
 		if s.err != nil {
 			break
 		}
-		s.event(&kv.Event{Revision: entries[i].ModRevision, Entry: entries[i]})
+		s.event(&history.Event{Revision: entries[i].ModRevision, Entry: entries[i]})
 	}
 	s.end(flags)
 }
@@ -330,7 +331,7 @@ func (s *watchStream) replay() error {
 	defer s.c.releaseResponse()
 	examined := 0
 	start := s.written
-	_, err = s.cursor.Replay(h, s.watcher, func(e *kv.Event, matches bool) bool {
+	_, err = s.cursor.Replay(h, s.watcher, func(e *history.Event, matches bool) bool {
 		examined++
 		if matches {
 			s.send(e)
@@ -360,7 +361,7 @@ func (s *watchStream) reserve(bytes int64) {
 
 // history returns the history of the state for which Sync has waited. Before the header, the request's deadline
 // applies.
-func (s *watchStream) history() (kv.History, error) {
+func (s *watchStream) history() (history.History, error) {
 	ctx := s.c.req.Context
 	if !s.begun {
 		var cancel context.CancelFunc
@@ -371,7 +372,7 @@ func (s *watchStream) history() (kv.History, error) {
 }
 
 // check returns an error if the replay cannot continue in h.
-func (s *watchStream) check(h kv.History) error {
+func (s *watchStream) check(h history.History) error {
 	if next := s.cursor.Next(); next > h.Revision()+1 {
 		return fmt.Errorf("%w: the watch continues at revision %d, but the store is at %d",
 			errs.FutureRevision, next, h.Revision())
@@ -380,13 +381,13 @@ func (s *watchStream) check(h kv.History) error {
 }
 
 // nearEnd reports whether little is left to replay.
-func (s *watchStream) nearEnd(h kv.History) bool {
+func (s *watchStream) nearEnd(h history.History) bool {
 	var events, bytes int
-	measure := func(_ kv.Event, size int) (next, prev bool) {
+	measure := func(_ history.Event, size int) (next, prev bool) {
 		bytes += 2 * size
 		return false, false
 	}
-	h.Scan(s.cursor.Next(), measure, func(e kv.Event) bool {
+	h.Scan(s.cursor.Next(), measure, func(e history.Event) bool {
 		events++
 		bytes += len(e.Entry.Key) + len(e.Entry.Value) + len(e.Prev.Value)
 		return events < nearEvents && bytes < nearBytes
@@ -395,7 +396,7 @@ func (s *watchStream) nearEnd(h kv.History) bool {
 }
 
 // send encodes an event. The events of one revision form one change, which the next revision or endChange completes.
-func (s *watchStream) send(e *kv.Event) {
+func (s *watchStream) send(e *history.Event) {
 	if e.Revision != s.encoding {
 		s.endChange()
 		s.begin(sseChange, e.Revision, e.Revision)

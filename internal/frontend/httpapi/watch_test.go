@@ -20,6 +20,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/frontend/access"
@@ -418,7 +419,7 @@ func TestWatchFrom(t *testing.T) {
 
 // compactReference compacts the history by writing more than is kept.
 func compactReference(b *referenceBackend) int64 {
-	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 8 << 20, Recent: 4 << 20}})
+	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 8 << 20, Recent: 4 << 20}})
 	for range 40 {
 		b.do(put("large", strings.Repeat("x", 1<<20)))
 	}

@@ -3,6 +3,7 @@ package fsm
 import (
 	"context"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
@@ -47,9 +48,9 @@ func (d Dispatcher) Dispatch(ctx context.Context) {
 
 // FanOut is one step of Dispatch. It delivers the changes from revision next, and returns the revision to continue from.
 func (d Dispatcher) FanOut(next uint64) uint64 {
-	history := d.data.History()
-	d.shared.Watches.PublishHistory(history, int64(next))
-	return uint64(history.Revision()) + 1
+	h := d.data.History()
+	d.shared.Watches.PublishHistory(h, int64(next))
+	return uint64(h.Revision()) + 1
 }
 
 // Subscribe starts a watch from this member's current state. The watcher receives all revisions after that of the
@@ -57,9 +58,9 @@ func (d Dispatcher) FanOut(next uint64) uint64 {
 //
 // Subscribe does not hold the data's lock, because the hub may be busy with a large revision. If the watcher misses
 // changes as a result, Subscribe tries again. The last attempt may return a closed watcher, and the client starts over.
-func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
 	if err := d.shared.Status.Load().CheckConsistent(); err != nil {
-		return nil, kv.History{}, nil, err
+		return nil, history.History{}, nil, err
 	}
 	for attempt := 1; ; attempt++ {
 		start, state := d.startingPoint(initial)
@@ -87,7 +88,7 @@ func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.
 }
 
 // startingPoint returns the current history and, with initial, a clone of the data at the same revision.
-func (d Dispatcher) startingPoint(initial bool) (kv.History, *kv.State) {
+func (d Dispatcher) startingPoint(initial bool) (history.History, *kv.State) {
 	if !initial {
 		return d.data.History(), nil
 	}

@@ -17,6 +17,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/data/quota"
@@ -104,7 +105,7 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 }
 
 // keepChanges passes changes to the watches before the history of the data drops all revisions up to to.
-func (f *FSM) keepChanges(changes kv.History, to int64) {
+func (f *FSM) keepChanges(changes history.History, to int64) {
 	if f.Shared.Consistency() != consistency.Diverged && f.Shared.Watches.Keep(changes, to) {
 		f.Shared.SignalChanges()
 	}

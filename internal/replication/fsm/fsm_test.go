@@ -20,6 +20,7 @@ import (
 	"pontoon/internal/base/host"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/data/quota"
@@ -160,13 +161,13 @@ func TestLoadedDataIsPublished(t *testing.T) {
 }
 
 // noHistory makes the state drop each revision at once.
-var noHistory = kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}}
+var noHistory = kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{}}
 
 // A cached view does not keep the values of compacted revisions in memory.
 func TestCompactionReleasesViews(t *testing.T) {
 	f, _ := newTestFSM()
 	f.Data.PastReads = make(chan struct{}, 1)
-	put := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, kv.MaxRecentBytes/3)} // so that the history frees it at once
+	put := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, history.MaxRecentBytes/3)} // so that the history frees it at once
 	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put, put, put}}, nil)
 	var value weak.Pointer[byte]
 	err := f.Data.Read(t.Context(), 1, false, func(v *kv.View) error {
@@ -268,7 +269,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 	defer w.Close()
 	process(&Commit{Entries: []*raftpb.Entry{
 		entry(kv.Command{Op: kv.OpPut, Key: "1"}), entry(noHistory), // drops revision 1
-		entry(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.DefaultHistoryLimits}), entry(kv.Command{Op: kv.OpPut, Key: "2"}),
+		entry(kv.Command{Op: kv.OpLimitHistory, Limits: &history.DefaultLimits}), entry(kv.Command{Op: kv.OpPut, Key: "2"}),
 	}})
 	installed.state.Apply(9, &kv.Batch{Commands: []kv.Command{
 		{Op: kv.OpPut, Key: "1"}, {Op: kv.OpPut, Key: "2"}, {Op: kv.OpPut, Key: "3"}, {Op: kv.OpDropHistory, Revision: 2},

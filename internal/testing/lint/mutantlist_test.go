@@ -114,17 +114,19 @@ var mutants = []mutant{
 	},
 	{
 		name:   "a large delete is dropped after ten minutes",
-		file:   "internal/data/kv/retention.go",
+		file:   "internal/data/history/retention.go",
 		before: "a.last.peakData = max(a.last.peakData, data)",
 		after:  "a.last.peakData = 0",
 		test:   "TestExcessKeepsLargeDelete",
+		in:     "./internal/data/kv",
 	},
 	{
 		name:   "erasing only hides the history",
-		file:   "internal/data/kv/retention.go",
-		before: "s.dropThrough(s.revision)\n\ts.history.releaseTrimmed()",
-		after:  "s.history.releaseTrimmed()",
+		file:   "internal/data/history/retention.go",
+		before: "r.Drop(revision)\n\tr.releaseTrimmed()",
+		after:  "r.releaseTrimmed()",
 		test:   "TestEraseHistory",
+		in:     "./internal/data/kv",
 	},
 	{
 		name:   "a wrong clock drops the history",
@@ -350,7 +352,7 @@ var mutants = []mutant{
 	{
 		name:   "the first event of a batch is lost",
 		file:   "internal/data/watch/watch.go",
-		before: "			h.Publish(c.Revision(), slices.AppendSeq(make([]kv.Event, 0, c.Len()), c.Events()))",
+		before: "			h.Publish(c.Revision(), slices.AppendSeq(make([]history.Event, 0, c.Len()), c.Events()))",
 		after:  "			h.Publish(c.Revision(), slices.Collect(c.Events())[min(1, c.Len()-1):])",
 		test:   "TestSim$",
 		in:     ".",

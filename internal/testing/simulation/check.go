@@ -10,15 +10,16 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
 
 // timeline is the history of the store at the end of a run: all events, and the same by key and by revision.
 type timeline struct {
-	events []kv.Event
-	keys   map[string][]kv.Event
-	at     map[int64][]kv.Event
+	events []history.Event
+	keys   map[string][]history.Event
+	at     map[int64][]history.Event
 }
 
 // get returns the entry of a key at a revision. ModRevision is 0 if there was none.
@@ -33,7 +34,7 @@ func (t *timeline) get(key string, revision int64) record.Entry {
 
 // check compares every response with the history of the store.
 func (h *clientHistory) check() {
-	t := &timeline{keys: map[string][]kv.Event{}, at: map[int64][]kv.Event{}}
+	t := &timeline{keys: map[string][]history.Event{}, at: map[int64][]history.Event{}}
 	for _, m := range h.w.up() {
 		if err := m.process.machine.Data.State.Check(); err != nil {
 			h.w.failf("the data of member %d at the end: %v", m.id, err)

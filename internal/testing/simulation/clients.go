@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
@@ -35,8 +36,8 @@ type clientHistory struct {
 	shown    map[int64]time.Duration // revision → when the first member applied it
 	newest   int64                   // newest revision in shown
 
-	events    []kv.Event // see recordEvents
-	compacted int64      // the highest revision in a compaction that was proposed
+	events    []history.Event // see recordEvents
+	compacted int64           // the highest revision in a compaction that was proposed
 }
 
 // outcome is what a client knows about a request.
@@ -669,7 +670,7 @@ type watcher struct {
 	started   bool
 	first     int64 // revision at which the watch started
 	delivered int64
-	got       []kv.Event
+	got       []history.Event
 	process   *process
 	w         *watch.Watcher
 }
@@ -705,7 +706,7 @@ func (x *watcher) begin() {
 			h.w.failf("member %d no longer has revision %d; its history is at revision %d",
 				p.member.id, x.delivered+1, hist.Revision())
 		default:
-			hist.Events(x.delivered+1, func(e kv.Event) bool {
+			hist.Events(x.delivered+1, func(e history.Event) bool {
 				if x.filter.Wants(&e) {
 					x.got = append(x.got, e)
 				}

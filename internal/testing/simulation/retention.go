@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/simulation/engine"
 )
@@ -15,7 +16,7 @@ import (
 // the events when they first occur, and compares what the members have retained with this record.
 
 // historyLimits move most events to the archive, which then has many blocks, but they never drop any.
-var historyLimits = kv.HistoryLimits{Total: 1 << 40, Block: 4800, Recent: 600}
+var historyLimits = history.Limits{Total: 1 << 40, Block: 4800, Recent: 600}
 
 // shorten keeps proposing commands that move events to the archive or drop them.
 func (h *clientHistory) shorten() {
@@ -57,8 +58,8 @@ func (h *clientHistory) recordEvents(p *process) {
 	h.events = append(h.events, eventsFrom(p.machine.Data.State.History(), from)...)
 }
 
-func eventsFrom(h kv.History, from int64) []kv.Event {
-	return slices.Collect(func(yield func(kv.Event) bool) { h.Events(from, yield) })
+func eventsFrom(h history.History, from int64) []history.Event {
+	return slices.Collect(func(yield func(history.Event) bool) { h.Events(from, yield) })
 }
 
 // checkCompacted checks that a read of a revision fails because of a compaction only if there was one.
@@ -81,10 +82,10 @@ func (h *clientHistory) checkRetained(p *process) {
 		}
 		h.w.cover.Hit("history/compacted")
 	}
-	want := slices.DeleteFunc(slices.Clone(h.events), func(e kv.Event) bool {
+	want := slices.DeleteFunc(slices.Clone(h.events), func(e history.Event) bool {
 		return e.Revision <= retained.Compacted() || e.Revision > retained.Revision()
 	})
-	if !slices.EqualFunc(eventsFrom(retained, 1), want, func(a, b kv.Event) bool { return reflect.DeepEqual(a, b) }) {
+	if !slices.EqualFunc(eventsFrom(retained, 1), want, func(a, b history.Event) bool { return reflect.DeepEqual(a, b) }) {
 		h.w.failf("the history of member %d differs from the events that were applied", p.member.id)
 	}
 }

@@ -45,6 +45,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -110,7 +111,7 @@ type Node interface {
 	// Read calls f with the present data, or with that of o.Revision. whole reports whether f takes long.
 	Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error
 	// Subscribe starts a watch, and returns the changes before it.
-	Subscribe(watch.Filter) (*watch.Watcher, kv.History, error)
+	Subscribe(watch.Filter) (*watch.Watcher, history.History, error)
 	// FanOut delivers the changes from revision next to the watchers, and returns the revision to continue from.
 	FanOut(next uint64) uint64
 

@@ -9,6 +9,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
@@ -41,7 +42,7 @@ func New(state *kv.State) *Store {
 	s := &Store{OnSync: func() {}, OnSubscribe: func() error { return nil }}
 	s.State = state
 	s.PastReads = make(chan struct{}, 4)
-	state.BeforeDrop(func(h kv.History, to int64) { s.Hub.Keep(h, to) })
+	state.BeforeDrop(func(h history.History, to int64) { s.Hub.Keep(h, to) })
 	s.revision.Advance(uint64(state.Revision()))
 	return s
 }
@@ -64,7 +65,7 @@ func (s *Store) Apply(commands ...kv.Command) []kv.Result {
 func (s *Store) Publish() { s.Hub.PublishHistory(s.Changes(), s.Hub.Published()+1) }
 
 // Changes returns the current history.
-func (s *Store) Changes() kv.History {
+func (s *Store) Changes() history.History {
 	return s.Replica.History()
 }
 
@@ -121,7 +122,7 @@ func (s *Store) Sync(ctx context.Context, o frontend.ReadOptions) error {
 }
 
 // History implements frontend.Store.
-func (s *Store) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
+func (s *Store) History(ctx context.Context, o frontend.ReadOptions) (history.History, error) {
 	defer s.OnSync()
 	err := s.await(ctx, o)
 	return s.Changes(), err
@@ -162,9 +163,9 @@ func (s *Store) Leases(
 }
 
 // Subscribe implements frontend.Store.
-func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
 	if err := s.OnSubscribe(); err != nil {
-		return nil, kv.History{}, nil, err
+		return nil, history.History{}, nil, err
 	}
 	s.writing.Lock()
 	defer s.writing.Unlock()

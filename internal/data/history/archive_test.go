@@ -1,8 +1,10 @@
-package kv
+package history
 
 import (
 	"fmt"
+	"math"
 	"reflect"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -116,7 +118,7 @@ func drawRecord(t *rapid.T, key string, revision int64, prev record.Record) reco
 	length := rapid.OneOf(rapid.IntRange(0, 60), rapid.Just(pageSize/3), rapid.Just(2*pageSize)).Draw(t, "length")
 	e := record.Entry{
 		Key: key, ModRevision: revision, CreateRevision: revision, Version: 1,
-		Lease: rapid.SampledFrom(append([]int64{0, 0, 1}, unusualLeases...)).Draw(t, "lease"),
+		Lease: rapid.SampledFrom([]int64{0, 0, 1, math.MinInt64, -2, math.MaxInt64}).Draw(t, "lease"),
 		Value: fmt.Appendf(nil, "%0*d", length, revision),
 	}
 	if prev != "" {
@@ -127,9 +129,9 @@ func drawRecord(t *rapid.T, key string, revision int64, prev record.Record) reco
 }
 
 // heartbeat returns a Lease object of Kubernetes. Only two times in it change.
-func heartbeat(node int, at time.Time) Command {
-	key := fmt.Sprintf("/registry/leases/kube-node-lease/node-%06d", node)
-	value := fmt.Sprintf(`k8s{"kind":"Lease","apiVersion":"coordination.k8s.io/v1","metadata":{"name":"node-%06[1]d",`+
+func heartbeat(node int, at time.Time) (key, value string) {
+	key = fmt.Sprintf("/registry/leases/kube-node-lease/node-%06d", node)
+	value = fmt.Sprintf(`k8s{"kind":"Lease","apiVersion":"coordination.k8s.io/v1","metadata":{"name":"node-%06[1]d",`+
 		`"namespace":"kube-node-lease","uid":"%08[2]x-83f2-4b6e-9d0c-%012[2]x","creationTimestamp":"2026-12-01T08:00:00Z",`+
 		`"ownerReferences":[{"apiVersion":"v1","kind":"Node","name":"node-%[1]d","uid":"%08[2]x-41aa-4c0f-8a7b-%012[2]x"}],`+
 		`"managedFields":[{"manager":"kubelet","operation":"Update","apiVersion":"coordination.k8s.io/v1","time":"%[3]s",`+
@@ -137,7 +139,7 @@ func heartbeat(node int, at time.Time) Command {
 		`"f:spec":{"f:holderIdentity":{},"f:leaseDurationSeconds":{},"f:renewTime":{}}}}]},`+
 		`"spec":{"holderIdentity":"node-%[1]d","leaseDurationSeconds":40,"renewTime":"%[4]s"}}`,
 		node, uint32(node)*2654435761, at.Format(time.RFC3339), at.Format("2006-01-02T15:04:05.000000Z"))
-	return put(key, value)
+	return key, value
 }
 
 // BenchmarkHistoryMemory reports the bytes of heap per heartbeat of 10,000 nodes, and what they are used for.
@@ -146,20 +148,20 @@ func BenchmarkHistoryMemory(b *testing.B) {
 	for _, minutes := range []int{5, 10} {
 		b.Run(fmt.Sprint(minutes, "m"), func(b *testing.B) {
 			for b.Loop() {
-				s, at := NewState(), time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
+				s, at := newStore(DefaultLimits), time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
 				write := func(changes int) {
 					for i := range changes {
 						at = at.Add(10*time.Second/nodes + 7*time.Microsecond) // all digits change
-						s.Apply(s.Applied()+1, &Batch{Commands: []Command{heartbeat(i%nodes, at)}}, nil)
+						s.put(heartbeat(i%nodes, at))
 					}
 				}
 				write(nodes)
 				before, changes := heapInUse(), nodes*6*minutes
 				write(changes)
-				parts := map[string]int64{"heap": int64(heapInUse() - before), "recent": s.history.size + s.history.trimmedSize}
-				for i := range s.history.archive.len() {
-					parts["bases"] += s.history.archive.block(i).baseBytes
-					parts["differences"] += s.history.archive.block(i).eventBytes
+				parts := map[string]int64{"heap": int64(heapInUse() - before), "recent": s.size + s.trimmedSize}
+				for i := range s.archive.len() {
+					parts["bases"] += s.archive.block(i).baseBytes
+					parts["differences"] += s.archive.block(i).eventBytes
 				}
 				for name, bytes := range parts {
 					b.ReportMetric(float64(bytes)/float64(changes), name+"/change")
@@ -172,12 +174,11 @@ func BenchmarkHistoryMemory(b *testing.B) {
 func BenchmarkArchive(b *testing.B) {
 	const nodes, rounds = 10_000, 30
 	events, at := make([]event, 0, nodes*rounds), time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
-	s := NewState()
+	s := newStore(DefaultLimits)
 	for i := range nodes * (rounds + 1) {
-		c := heartbeat(i*7919%nodes, at.Add(time.Duration(i)*10*time.Second/nodes))
-		s.Apply(uint64(i+1), &Batch{Commands: []Command{c}}, nil)
+		s.put(heartbeat(i*7919%nodes, at.Add(time.Duration(i)*10*time.Second/nodes)))
 		if i >= nodes {
-			events = append(events, s.history.events[len(s.history.events)-1])
+			events = append(events, s.events[len(s.events)-1])
 		}
 	}
 	b.Run("add", func(b *testing.B) {
@@ -201,4 +202,12 @@ func BenchmarkArchive(b *testing.B) {
 		}
 		b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*len(events)), "ns/event")
 	})
+}
+
+func heapInUse() int64 {
+	runtime.GC()
+	runtime.GC() // the second collection also sweeps what the first one has marked as free
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
 }

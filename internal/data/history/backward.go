@@ -1,4 +1,4 @@
-package kv
+package history
 
 import (
 	"iter"
@@ -77,7 +77,8 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 		}
 
 		for _, e := range slices.Backward(h.events) {
-			if !add(e.revision, e.author, KeyChange{Key: e.key(), Deleted: e.next == record.None, prev: e.prev, next: e.next}) {
+			change := KeyChange{Key: e.key(), Deleted: e.next == record.None, prev: e.prev, next: e.next}
+			if !add(e.revision, e.author, change) {
 				return
 			}
 		}

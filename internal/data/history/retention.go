@@ -1,4 +1,4 @@
-package kv
+package history
 
 import (
 	"errors"
@@ -19,8 +19,8 @@ import (
 //
 // The history has no clock, so it cannot drop events by age. The leader proposes that (see package quota).
 
-// HistoryLimits are the limits that the state enforces after each command, in bytes.
-type HistoryLimits struct {
+// Limits are the limits that the state enforces after each command, in bytes.
+type Limits struct {
 	// Total limits the size of the data plus History.Bytes, from 0 to 2^60.
 	Total int64
 	// ForDisk means that disk space determines Total, not memory. It affects only History.Shortened.
@@ -37,14 +37,14 @@ type HistoryLimits struct {
 // maxLimit keeps sums of limits from overflowing.
 const maxLimit = 1 << 60
 
-// MaxRecentBytes is the largest value of HistoryLimits.Recent.
+// MaxRecentBytes is the largest value of Limits.Recent.
 const MaxRecentBytes = 8 << 20
 
-// DefaultHistoryLimits apply until the first kv.OpLimitHistory.
-var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Block: 16 << 20, Recent: MaxRecentBytes}
+// DefaultLimits apply until the first kv.OpLimitHistory.
+var DefaultLimits = Limits{Total: 256 << 20, Block: 16 << 20, Recent: MaxRecentBytes}
 
 // Code encodes or decodes the limits.
-func (l *HistoryLimits) Code(c *codec.Coder) {
+func (l *Limits) Code(c *codec.Coder) {
 	codec.Number(c, &l.Total)
 	c.Bool(&l.ForDisk)
 	codec.Number(c, &l.Min)
@@ -52,14 +52,14 @@ func (l *HistoryLimits) Code(c *codec.Coder) {
 	codec.Number(c, &l.Recent)
 }
 
-func (l *HistoryLimits) hash() uint64 {
+func (l *Limits) hash() uint64 {
 	var out codec.Coder
 	l.Code(&out)
 	return xxhash.Sum64(out.Encoded())
 }
 
 // Validate returns an error if a limit is out of range.
-func (l *HistoryLimits) Validate() error {
+func (l *Limits) Validate() error {
 	return errors.Join(
 		checkLimit("data and history", l.Total, maxLimit),
 		checkLimit("the shortest history", l.Min, maxLimit),
@@ -77,12 +77,12 @@ func checkLimit(what string, bytes, most int64) error {
 
 // maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
 // block must be small compared with both limits of the history: the room within Total, and that of History.Excess.
-func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block+data/16) }
+func (l *Limits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block+data/16) }
 
 // room returns how many bytes the history may use in addition to the data.
-func (l *HistoryLimits) room(data int64) int64 { return max(l.Total-data, l.Min) }
+func (l *Limits) room(data int64) int64 { return max(l.Total-data, l.Min) }
 
-// Shortened reports whether the most recent drop was caused by HistoryLimits.Total, and whether ForDisk was set then.
+// Shortened reports whether the most recent drop was caused by Limits.Total, and whether ForDisk was set then.
 func (h History) Shortened() (shortened, forDisk bool) { return h.shortened, h.shortenedForDisk }
 
 // PeakData returns roughly the largest size of the data during the period that the history covers.
@@ -95,13 +95,13 @@ func (h History) PeakData() int64 {
 }
 
 // Limits returns the current limits.
-func (h History) Limits() HistoryLimits { return h.limits }
+func (h History) Limits() Limits { return h.limits }
 
 // Retention says how far back a history reaches, and why.
 type Retention struct {
 	Compacted int64 // the latest revision that was dropped
 	Oldest    int64 // the highest revision that was passed to Compact
-	Limits    HistoryLimits
+	Limits    Limits
 
 	Shortened, ShortenedForDisk bool // see History.Shortened
 }
@@ -118,7 +118,7 @@ func (r *Recorder) Retention() Retention {
 }
 
 // SetLimits sets the limits for later calls of Archive and Overflow.
-func (r *Recorder) SetLimits(l HistoryLimits) { r.limits = l }
+func (r *Recorder) SetLimits(l Limits) { r.limits = l }
 
 // Archive compresses the oldest revisions until the others meet Limits.Recent. data is the size of the data before the
 // latest changes.

@@ -1,4 +1,4 @@
-package kv
+package history
 
 import (
 	"cmp"

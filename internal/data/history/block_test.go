@@ -1,4 +1,4 @@
-package kv
+package history
 
 import (
 	"bytes"
@@ -11,35 +11,27 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// readBlock reads a snapshot with correct checksums, whose archive has one page with two events for revisions 2 and 3.
-// Its only key was written at revision 1, with a value of five bytes.
-func readBlock(t *testing.T, events []byte) (*State, error) {
-	t.Helper()
-	withEvents := func(events []byte) *State {
-		s := NewState()
-		s.revision = 3
-		base := record.New(&record.Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
-		totals := blockTotals{last: 3, events: 2}
-		s.history.archive.append(newBlock(totals, []string{"app"}, []record.Record{base}, []page{{2, events}}))
-		return s
-	}
-
-	// WriteSnapshot needs valid events, so replace its last two parts afterward.
-	parts := split(snapshot(t, nil, withEvents(validEvents)))
-	var encodedPage, encodedHash codec.Coder
-	(&page{2, events}).code(&encodedPage)
-	new(digest(withEvents(events).Hash())).code(&encodedHash)
-	parts = append(parts[:len(parts)-2], part(partPage, encodedPage.Encoded()...), part(partHash, encodedHash.Encoded()...))
-
-	_, s, err := ReadSnapshot(bytes.NewReader(forge(parts[0], parts[1:]...)))
-	return s, err
+// readBlock decodes a history whose archive has one page with two events for revisions 2 and 3. Its only key was
+// written at revision 1, with a value of five bytes.
+func readBlock(events []byte) (History, error) {
+	base := record.New(&record.Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
+	saved := savedBlock{blockTotals: blockTotals{last: 3, events: 2}, authors: []string{"app"}, bases: 1, pages: 1}
+	var e Encoder
+	var d Decoder
+	partsErr := errors.Join(
+		d.Decode(Blocks, e.part(saved.code)),
+		d.Decode(Bases, e.part((&savedBase{bytes: base.Bytes()}).code)),
+		d.Decode(Pages, e.part((&page{2, events}).code)),
+	)
+	r, err := d.Finish(Retention{}, 3, entries{})
+	return r.History(3, 0), errors.Join(partsErr, err)
 }
 
 // validEvents change "value" to "vXue", and then delete the key.
 var validEvents = []byte{0, 0, 0, 0, 8, 0, 1, 0, 1, 2, 1, 'X', 1, 0, 0, 12, 0}
 
 func TestInvalidBlocks(t *testing.T) {
-	if _, err := readBlock(t, validEvents); err != nil {
+	if _, err := readBlock(validEvents); err != nil {
 		t.Fatal(err)
 	}
 	with := func(at int, b byte) []byte { return slices.Replace(slices.Clone(validEvents), at, at+1, b) }
@@ -57,7 +49,7 @@ func TestInvalidBlocks(t *testing.T) {
 		"link into the previous event": with(15, 3),
 		"deleted twice":                {0, 0, 0, 0, 0, 1, 0, 0, 5, 0},
 	} {
-		if _, err := readBlock(t, events); !errors.Is(err, codec.ErrCorrupt) {
+		if _, err := readBlock(events); !errors.Is(err, codec.ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -67,11 +59,11 @@ func TestInvalidBlocks(t *testing.T) {
 func FuzzBlock(f *testing.F) {
 	f.Add(validEvents)
 	f.Fuzz(func(t *testing.T, events []byte) {
-		s, err := readBlock(t, events)
+		h, err := readBlock(events)
 		if err != nil {
 			return
 		}
-		for c := range s.History().Revisions(0) {
+		for c := range h.Revisions(0) {
 			if c.In(record.SingleKey("k")).Len() != c.Len() {
 				t.Errorf("revision %d has events of other keys", c.Revision())
 			}
@@ -79,12 +71,12 @@ func FuzzBlock(f *testing.F) {
 	})
 }
 
-// The hash of a state does not include the key of an event that created it.
+// The digest does not include the key of an event that created it.
 func TestEventOfUnknownKey(t *testing.T) {
-	s := NewState()
-	apply(t, s, put("k", "v"))
-	s.history.events[0].next = record.Pivot("unknown")
-	if _, _, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s))); !errors.Is(err, codec.ErrCorrupt) {
+	s := newStore(DefaultLimits)
+	s.put("k", "v")
+	s.events[0].next = record.Pivot("unknown")
+	if _, err := s.reload(); !errors.Is(err, codec.ErrCorrupt) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -130,12 +122,11 @@ func TestBlockClonesHaveTheirOwnPages(t *testing.T) {
 
 // Reading one version of a key does not unpack the others.
 func TestVersionsAreUnpackedOnDemand(t *testing.T) {
-	s := NewState()
-	apply(t, s, smallBlocks(1000))
-	apply(t, s, slices.Repeat([]Command{put("k", "v")}, 100)...)
+	s := newStore(smallBlocks(1000))
+	s.put("k", slices.Repeat([]string{"v"}, 100)...)
 	if n := testing.AllocsPerRun(10, func() {
-		s.History().Before("k", 2)
-		s.History().KeyEvents("k", func(e Event) bool { return e.Revision == 100 })
+		s.read().Before("k", 2)
+		s.read().KeyEvents("k", func(e Event) bool { return e.Revision == 100 })
 	}); n > 20 {
 		t.Errorf("%v allocations", n)
 	}
@@ -143,14 +134,14 @@ func TestVersionsAreUnpackedOnDemand(t *testing.T) {
 
 // A block stays until all of its revisions are dropped, but its dropped revisions must not be returned.
 func TestDropWithinBlock(t *testing.T) {
-	s := NewState()
-	apply(t, s, smallBlocks(100))
-	apply(t, s, put("k", "1"), put("k", "2"), put("k", "3"), dropThrough(1))
-	if b := s.history.archive.block(0); b.first != 1 || b.last != 2 {
+	s := newStore(smallBlocks(100))
+	s.put("k", "1", "2", "3")
+	s.Drop(1)
+	if b := s.archive.block(0); b.first != 1 || b.last != 2 {
 		t.Fatalf("the block has the revisions %d to %d", b.first, b.last)
 	}
 	var got []int64
-	s.History().KeyEvents("k", func(e Event) bool {
+	s.read().KeyEvents("k", func(e Event) bool {
 		got = append(got, e.Revision)
 		return true
 	})

@@ -1,4 +1,4 @@
-package kv
+package history
 
 import (
 	"cmp"
@@ -49,7 +49,8 @@ func (e *event) checksum() uint64 {
 func (e *event) event() Event {
 	prev := e.prev.Entry()
 	if e.next == record.None {
-		return Event{Revision: e.revision, Deleted: true, Entry: record.Entry{Key: prev.Key, ModRevision: e.revision}, Prev: prev}
+		deleted := record.Entry{Key: prev.Key, ModRevision: e.revision}
+		return Event{Revision: e.revision, Deleted: true, Entry: deleted, Prev: prev}
 	}
 	return Event{Revision: e.revision, Entry: e.next.Entry(), Prev: prev}
 }
