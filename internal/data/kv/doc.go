@@ -28,13 +28,15 @@
 //
 // # Files
 //
+// To follow a put, read state.go from Apply on: applyCommand, run, execute, put, store and finishRevision.
+//
 //	operations.go   the table that defines each kind of command; start here
 //	command.go      the types of commands and results
 //	state.go        the state, and how a command is applied
 //	codec.go        the format of log entries
 //	validate.go     which commands are valid
 //	rights.go       which commands a token may send
-//	limits.go       the quotas of tokens
+//	quota.go        the quotas of tokens; withinQuota is the check
 //	subject.go      what the audit log records about a command
 //	records.go      the tree of the current entries
 //	history.go      the commands that shorten the history

@@ -171,7 +171,7 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 		return s.refuse(RefusedTooManyResults)
 	}
 
-	r := s.executeWithinLimits(c, index)
+	r := s.execute(c, index)
 	if r.Refused == RefusedQuota { // not stored, so that a retry can succeed, as it can if ExceedsLimits rejects it
 		return r
 	}

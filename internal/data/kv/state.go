@@ -141,7 +141,7 @@ func (s *State) footprint(c *Command) footprint {
 }
 
 // run takes a command through its checks, in this order: the sender's rights and credentials, the idempotency key
-// (runIdempotent), and the sender's quota (executeWithinLimits). A command that passes them all reaches execute.
+// (runIdempotent), and the sender's quota (execute).
 func (s *State) run(c *Command, index uint64) Result {
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
@@ -152,11 +152,14 @@ func (s *State) run(c *Command, index uint64) Result {
 	if c.IdempotencyKey != nil {
 		return s.runIdempotent(c, index)
 	}
-	return s.executeWithinLimits(c, index)
+	return s.execute(c, index)
 }
 
-// execute performs the operation of a command.
+// execute performs the operation of a command, such as put, unless its sender's quota forbids it.
 func (s *State) execute(c *Command, index uint64) Result {
+	if !s.withinQuota(c, index) {
+		return s.refuse(RefusedQuota)
+	}
 	return c.operation().execute(s, c, index)
 }
 
@@ -294,17 +297,14 @@ func (s *State) updateSums(prev, next record.Record) {
 	after := next.Entry()
 	key := cmp.Or(after.Key, before.Key)
 
-	growth := Usage{Bytes: after.Size() - before.Size()}
 	if prev != record.None {
 		s.sum -= prev.Hash()
-		growth.Keys--
 	}
 	if next != record.None {
 		s.sum += next.Hash()
-		growth.Keys++
 	}
-	s.bytes += growth.Bytes
-	s.usage.update(key, growth)
+	s.bytes += after.Size() - before.Size()
+	s.usage.update(key, &before, &after)
 
 	if before.Lease != after.Lease {
 		s.leases.move(key, before.Lease, after.Lease)

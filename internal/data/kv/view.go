@@ -159,7 +159,7 @@ func (v *View) Txn(c *Command) Result {
 	if !v.state.Allowed(c) {
 		return v.state.refuse(RefusedForbidden)
 	}
-	return v.state.execute(c, 0)
+	return v.state.txn(c, 0)
 }
 
 // Query selects what List returns.

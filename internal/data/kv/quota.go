@@ -12,7 +12,7 @@ import (
 
 // Limits are the quota of a token. They restrict how much can be stored under the prefixes that the token may write,
 // including the keys that others have written there. Zero means no limit. The leases of the token have the same limits:
-// each counts as a key of leaseMemory bytes. State.executeWithinLimits enforces both.
+// each counts as a key of leaseMemory bytes. State.withinQuota enforces both.
 type Limits struct {
 	Bytes int64 // total size of keys and values
 	Keys  int64 // number of keys
@@ -54,14 +54,21 @@ type usages struct {
 
 func (u *usages) clone() usages { return usages{maps.Clone(u.of), u.lengths} }
 
-// update adds a change to the usage of all prefixes of a key.
-func (u *usages) update(key string, change Usage) {
+// update changes the usage of all prefixes of a key whose entry was replaced. One of the entries can be zero.
+func (u *usages) update(key string, before, after *record.Entry) {
+	change := Usage{Bytes: after.Size() - before.Size()}
+	if !before.Exists() {
+		change.Keys++
+	}
+	if !after.Exists() {
+		change.Keys--
+	}
 	for _, n := range u.lengths {
 		if n > len(key) {
 			continue
 		}
-		if before, counted := u.of[key[:n]]; counted {
-			u.of[key[:n]] = before.plus(change)
+		if used, counted := u.of[key[:n]]; counted {
+			u.of[key[:n]] = used.plus(change)
 		}
 	}
 }
@@ -152,14 +159,15 @@ func (s *State) ExceedsResults(c *Command) bool {
 	return used.Keys >= freeResults || used.Bytes >= freeBytes
 }
 
-// executeWithinLimits executes a command, unless it would take its sender's usage above the sender's limits.
+// withinQuota reports whether a command would keep its sender's usage within the sender's limits. It leaves the state
+// as it was.
 //
-// Most commands fit even in the worst case, and are simply executed. Any other command is executed and measured, and
-// undone if it does not fit. An estimate therefore never causes a refusal here, and only has to be an upper bound.
-func (s *State) executeWithinLimits(c *Command, index uint64) Result {
+// Most commands fit even in the worst case. Any other command is tried out, measured and undone. An estimate therefore
+// never causes a refusal here, and only has to be an upper bound.
+func (s *State) withinQuota(c *Command, index uint64) bool {
 	sender, limited := s.limitedSender(c)
 	if !limited {
-		return s.execute(c, index)
+		return true
 	}
 
 	most := c.operation().estimate(s, c)
@@ -170,18 +178,15 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 		return !tooMuchData && !tooManyLeases
 	}
 	if fits(sender.Usage.plus(most.data), leasesBefore.plus(most.leases)) {
-		return s.execute(c, index)
+		return true
 	}
 
 	undo := s.savepoint()
-	r := s.execute(c, index)
+	defer undo()
+	c.operation().execute(s, c, index)
 	s.leases.dropOrphans()
 	leases, _ := s.leases.byPrincipal.of.Get(sender.Principal)
-	if fits(s.usageOf(&sender), leases) {
-		return r
-	}
-	undo()
-	return s.refuse(RefusedQuota)
+	return fits(s.usageOf(&sender), leases)
 }
 
 // ExceedsLimits reports whether this state is certain to refuse the command because it would exceed its sender's
