@@ -17,6 +17,9 @@ const (
 // groups lists the directories in internal/ from top to bottom. A group imports only itself and the groups below it.
 var groups = []string{"testing", "cli", "frontend", "replication", "data", "base"}
 
+// stateMachine lists the packages of the replicated state from top to bottom. They must be deterministic.
+var stateMachine = []string{kvDir, "internal/data/history", "internal/data/record", "internal/data/codec"}
+
 // importRules apply to all files except tests. from is a directory. to is a directory too if it belongs to this module,
 // and otherwise an import path.
 var importRules = []struct {
@@ -30,8 +33,15 @@ var importRules = []struct {
 		helpers := []string{"internal/testing", "pontoontest", "tests"}
 		return within(to, helpers...) && !within(from, helpers...)
 	}},
-	{"kv is deterministic, so it does no I/O and uses no random numbers", func(from, to string) bool {
-		return from == kvDir && within(to, "os", "net", "math/rand", "crypto/rand", "hash/maphash", "internal")
+	{"the state machine is deterministic, so it does no I/O and uses no random numbers", func(from, to string) bool {
+		return within(from, stateMachine...) && within(to, "os", "net", "math/rand", "crypto/rand", "hash/maphash")
+	}},
+	{"a package of the state machine imports only its lower layers", func(from, to string) bool {
+		layer := slices.Index(stateMachine, from)
+		return layer >= 0 && within(to, "internal") && !within(to, stateMachine[layer+1:]...)
+	}},
+	{"watches need only the history", func(from, to string) bool {
+		return from == "internal/data/watch" && to == kvDir
 	}},
 	{"the two APIs do not import each other; package frontend has what they share", func(from, to string) bool {
 		apis := []string{"internal/frontend/httpapi", "internal/frontend/etcdapi"}

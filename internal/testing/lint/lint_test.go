@@ -219,7 +219,7 @@ func lintSleep(p *lintPackage, report lintReport) {
 }
 
 func lintDeterminism(p *lintPackage, report lintReport) {
-	if p.dir != kvDir {
+	if !within(p.dir, stateMachine...) {
 		return
 	}
 	isMap := p.maps()
@@ -293,6 +293,10 @@ func TestLintFindsErrors(t *testing.T) {
 		{"imports", "internal/new/a.go", `package a`, "not in one of the groups"},
 		{"imports", "raft.go", `package main; import . "os"`, "dot import"},
 		{"imports", "internal/data/kv/a.go", `package kv; import "math/rand/v2"`, "deterministic"},
+		{"imports", "internal/data/codec/a.go", `package a; import "os"`, "deterministic"},
+		{"imports", "internal/data/record/a.go", `package a; import "pontoon/internal/data/history"`, "lower layers"},
+		{"imports", "internal/data/kv/a.go", `package a; import "pontoon/internal/base/errs"`, "lower layers"},
+		{"imports", "internal/data/watch/a.go", `package a; import "pontoon/internal/data/kv"`, "only the history"},
 		{"imports", "internal/frontend/etcdapi/a.go", `package a; import "pontoon/internal/frontend/httpapi"`, "two APIs"},
 		{"imports", "internal/frontend/httpapi/a.go", `package a; import "pontoon/internal/frontend/etcdapi"`, "two APIs"},
 		{"imports", "listener.go", `package main; import "pontoon/internal/frontend/httpapi"`, ""},
@@ -330,6 +334,7 @@ func TestLintFindsErrors(t *testing.T) {
 		{"deterministic kv", "internal/data/kv/a.go", `package kv; import "time"; func f() { g(time.Now) }`, "time.Now"},
 		{"deterministic kv", "internal/data/kv/a.go", `package kv; import "time"; func f() time.Duration { return time.Second }`, ""},
 		{"deterministic kv", "internal/data/kv/a.go", `package kv; func f() { go f() }`, "starts a goroutine"},
+		{"deterministic kv", "internal/data/history/a.go", `package a; func f() { go f() }`, "starts a goroutine"},
 		{"deterministic kv", "internal/data/kv/a.go",
 			`package kv; type s struct { m map[string]int }; func (s *s) f() { for range s.m {} }`, "ranges over a map"},
 		{"deterministic kv", "internal/data/kv/a.go",
