@@ -51,9 +51,10 @@ func (s *kvstore) getKey(c *httpapi.Call) error {
 	if err != nil {
 		return err
 	}
-	entry, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (record.Entry, int64, error) {
+	read := func(ctx context.Context, o frontend.ReadOptions) (record.Entry, int64, error) {
 		return s.Get(ctx, key, o) // first waits until this member has applied every write that was acknowledged earlier
-	})
+	}
+	entry, revision, err := c.Lookup(key, read)
 	if err != nil {
 		return err
 	}

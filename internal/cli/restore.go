@@ -283,7 +283,12 @@ func (r *restore) readStore(plan *api.Plan) (map[string]record.Entry, error) {
 			return nil, err
 		}
 		for _, e := range page.Items {
-			entries[e.Key] = record.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
+			entries[e.Key] = record.Entry{
+				Key:         e.Key,
+				Value:       digest(e.Value),
+				ModRevision: e.ModRevision,
+				Lease:       e.Lease,
+			}
 		}
 		plan.Base = page.Revision
 		if page.Next == "" {

@@ -27,7 +27,7 @@ const abortGrace = time.Second
 // conditions hold:
 //
 //   - The live heap is close to Limits.MaxHeap, at which the member rejects writes.
-//   - The store has released records that were current while the request was waiting (history.History.Released). Otherwise,
+//   - The store has released records that were current while the request was waiting (History.Released). Otherwise,
 //     aborting the request would free next to nothing.
 //
 // A snapshot from the leader replaces all data at once. While it is being loaded, a request is aborted unless two

@@ -85,7 +85,14 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 		for i := min(h.archive.find(to), h.archive.len()-1); i >= 0; i-- {
 			b := h.archive.block(i)
 			for e := range b.backward() {
-				change := KeyChange{Key: b.bases[e.key].Key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev, at: e.at}
+				change := KeyChange{
+					Key:     b.bases[e.key].Key(),
+					Deleted: e.deleted,
+					block:   b,
+					key:     e.key,
+					prevAt:  e.prev,
+					at:      e.at,
+				}
 				if !add(e.revision, b.authors[e.author], change) {
 					return
 				}

@@ -148,7 +148,8 @@ func (b *block) hash() uint64 {
 func (b *block) tailHash() uint64 { return codec.Fold(b.tailSum.Sum64(), uint64(b.tail.revision)) }
 
 func (t *blockTotals) hash() uint64 {
-	return codec.Fold(0, uint64(t.last), uint64(t.events), uint64(t.baseBytes), uint64(t.deletedBytes), uint64(t.peakData))
+	return codec.Fold(0,
+		uint64(t.last), uint64(t.events), uint64(t.baseBytes), uint64(t.deletedBytes), uint64(t.peakData))
 }
 
 // hashAuthors returns the sum of the hashes of the names, modulo 2^64.

@@ -84,7 +84,8 @@ func (d *Decoder) linkEvents(r *Recorder, current Entries) error {
 			next = current.Lookup(e.key)
 		}
 		if e.prev == record.None && next == record.None {
-			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, codec.ErrCorrupt)
+			return fmt.Errorf("revision %d changes key %q, which does not exist: %w",
+				e.revision, e.key, codec.ErrCorrupt)
 		}
 		events[i] = event{revision: e.revision, prev: e.prev, next: next, author: unique.Make(e.author).Value()}
 		after[e.key] = e.prev

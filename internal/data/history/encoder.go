@@ -22,8 +22,8 @@ func NewEncoder(r *Recorder) *Encoder {
 // Encode returns the parts of a section. A part is valid only until the next one is returned. Each section can be read
 // once. After Pages, the encoder no longer keeps the archive in memory.
 func (e *Encoder) Encode(section Section) iter.Seq[[]byte] {
-	sections := [...]iter.Seq[[]byte]{Blocks: e.blocks, Bases: e.bases, Pages: e.pages, Recent: e.recent, Times: e.times}
-	return sections[section]
+	all := [...]iter.Seq[[]byte]{Blocks: e.blocks, Bases: e.bases, Pages: e.pages, Recent: e.recent, Times: e.times}
+	return all[section]
 }
 
 // Digest returns the hashes of what was encoded. After the last section, it equals Recorder.Digest, unless the history

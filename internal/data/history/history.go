@@ -51,8 +51,8 @@ func (h History) Bytes() int64 { return h.bytes() }
 // was no compaction. A client's compaction (Recorder.Compact) raises it without dropping any events. Otherwise, it is
 // the oldest revision with events.
 //
-// It equals Compacted if only the entries of that revision are known: after kv.OpEraseHistory, and in a state from an etcd
-// snapshot, where some versions of etcd omit the deletions, and all omit the previous values.
+// It equals Compacted if only the entries of that revision are known: after kv.OpEraseHistory, and in a state from an
+// etcd snapshot, where some versions of etcd omit the deletions, and all omit the previous values.
 func (h History) Oldest() int64 {
 	if h.oldest >= h.compacted {
 		return h.oldest

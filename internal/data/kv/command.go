@@ -128,7 +128,7 @@ type Txn struct {
 // version are 0. It has no value: "!=" is true for any Value, and the other operators are false.
 type Compare struct {
 	Key    string
-	Span   record.Span // if Key is empty: the comparison must hold for every key in it, or for an absent key if it has none
+	Span   record.Span // if Key is empty: must hold for every key in the span, or for an absent key if it has none
 	Target Target
 	Op     CompareOp
 	Number int64  // for all targets except TargetValue; for TargetExists 0 or 1

@@ -45,12 +45,13 @@ type State struct {
 	usage usages
 
 	// The remaining fields are not replicated.
-	trace         uint64                            // digest of the results since the last checkpoint; see digest.go
-	traceCoder    codec.Coder                       // reused by traceResult
-	hadCheckpoint bool                              // whether there was a checkpoint since this state was created or read
-	lastAdvance   ClockAdvance                      // only Wall and Seen are set; see LastAdvance
-	lastPath      btree.PathHint                    // see getForUpdate
-	beforeDrop    func(h history.History, to int64) // see BeforeDrop
+	trace         uint64         // digest of the results since the last checkpoint; see digest.go
+	traceCoder    codec.Coder    // reused by traceResult
+	hadCheckpoint bool           // whether there was a checkpoint since this state was created or read
+	lastAdvance   ClockAdvance   // only Wall and Seen are set; see LastAdvance
+	lastPath      btree.PathHint // see getForUpdate
+
+	beforeDrop func(h history.History, to int64) // see BeforeDrop
 }
 
 // NewClusterState returns the initial state of a new cluster. It is empty and at revision 1, because many

@@ -123,7 +123,8 @@ func (g *grouper) add(r *history.Revision, p pattern, at time.Time) {
 		}
 		open.prepend(r, at)
 		open.marked = open.marked || g.marked[r.Number]
-		open.undoable = open.undoable || slices.ContainsFunc(r.Changes, func(c history.KeyChange) bool { return !c.Leased() })
+		isPermanent := func(c history.KeyChange) bool { return !c.Leased() }
+		open.undoable = open.undoable || slices.ContainsFunc(r.Changes, isPermanent)
 	}
 }
 

@@ -18,9 +18,15 @@ func BenchmarkPublish(b *testing.B) {
 		key    string
 		wanted int // number of watchers that receive the event
 	}{
-		{"keys", func(i int) Filter { return Filter{Spans: []record.Span{record.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/00042", 1},
-		{"keys-none", func(i int) Filter { return Filter{Spans: []record.Span{record.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/none", 0},
-		{"prefixes", func(i int) Filter { return Filter{Spans: []record.Span{record.Prefix(fmt.Sprintf("job/%05d/", i))}} }, "job/00042/x", 1},
+		{"keys", func(i int) Filter {
+			return Filter{Spans: []record.Span{record.SingleKey(fmt.Sprintf("job/%05d", i))}}
+		}, "job/00042", 1},
+		{"keys-none", func(i int) Filter {
+			return Filter{Spans: []record.Span{record.SingleKey(fmt.Sprintf("job/%05d", i))}}
+		}, "job/none", 0},
+		{"prefixes", func(i int) Filter {
+			return Filter{Spans: []record.Span{record.Prefix(fmt.Sprintf("job/%05d/", i))}}
+		}, "job/00042/x", 1},
 		{"one-prefix", func(int) Filter { return Filter{Spans: []record.Span{record.Prefix("job/")}} }, "job/00042", watchers},
 		{"spans", func(i int) Filter {
 			return Filter{Spans: []record.Span{{Start: fmt.Sprintf("job/%05d", i), End: fmt.Sprintf("job/%05d", i+1)}}}

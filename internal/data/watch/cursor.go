@@ -94,7 +94,9 @@ func (c *Cursor) Check(h history.History) error {
 //
 // w is the watcher that was created together with h, or nil. If Replay reaches the end of h, the cursor follows w from
 // then on; otherwise Replay closes w. The only possible error comes from Check.
-func (c *Cursor) Replay(h history.History, w *Watcher, visit func(e *history.Event, matches bool) bool) (iter.Seq[*history.Event], error) {
+func (c *Cursor) Replay(
+	h history.History, w *Watcher, visit func(e *history.Event, matches bool) bool,
+) (iter.Seq[*history.Event], error) {
 	c.watcher = w
 	if err := c.Check(h); err != nil {
 		c.Unsubscribe()

@@ -72,7 +72,8 @@ func TestLargeRevision(t *testing.T) {
 		{Filter{Spans: []record.Span{record.Prefix("")}, NoPuts: true, NoDeletes: true}, "", nil},
 		{Filter{Spans: []record.Span{record.SingleKey("a/2")}}, "3:-a/2", nil},
 		{Filter{Spans: []record.Span{record.SingleKey("a/4")}}, "", nil},
-		{Filter{Spans: []record.Span{record.SingleKey("b/2"), record.SingleKey("a/2"), record.Prefix("a/2"), record.Prefix("x")}}, "3:-a/2,b/2", nil},
+		{Filter{Spans: []record.Span{record.SingleKey("b/2"), record.SingleKey("a/2"), record.Prefix("a/2"), record.Prefix("x")}},
+			"3:-a/2,b/2", nil},
 		{Filter{Spans: []record.Span{{Start: "a/2", End: "b/2"}, {Start: "a/3", End: "a/4"}}}, "2:b/1 3:-a/2,-a/3 4:b/1", nil},
 	}
 	for i := range watchers {
@@ -94,7 +95,8 @@ func TestLargeRevisionsAreBounded(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 1)
 	s := newStore(t, h)
-	slow, other := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("b")}}, 0)
+	slow := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
+	other := add(t, h, Filter{Spans: []record.Span{record.Prefix("b")}}, 0)
 	for range maxLarge + 1 {
 		s.apply(atomically("a1", "a2"))
 		s.publish()
@@ -113,7 +115,8 @@ func TestTooLargeRevision(t *testing.T) {
 	h.SetQueue(100, 1)
 	h.SetLargest(500)
 	s := newStore(t, h)
-	a, b := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("b")}}, 0)
+	a := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
+	b := add(t, h, Filter{Spans: []record.Span{record.Prefix("b")}}, 0)
 	ended := false
 	a.OnEnd(func() { ended = true })
 	s.apply(atomically("a1"), atomically("a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9"), atomically("b"))

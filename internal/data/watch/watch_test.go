@@ -85,8 +85,10 @@ func TestFilter(t *testing.T) {
 		{"prefix", Filter{Spans: []record.Span{record.Prefix("a")}}, "1:a 2:aab 3:a,-ab"},
 		{"longer prefix", Filter{Spans: []record.Span{record.Prefix("aa")}}, "2:aab"},
 		{"prefix longer than all keys", Filter{Spans: []record.Span{record.Prefix("aaaaaaaa")}}, ""},
-		{"nested prefixes", Filter{Spans: []record.Span{record.Prefix("a"), record.Prefix("aa"), record.Prefix("aab")}}, "1:a 2:aab 3:a,-ab"},
-		{"keys and prefix", Filter{Spans: []record.Span{record.SingleKey("aab"), record.SingleKey("c"), record.Prefix("a")}}, "1:a 2:aab 3:a,-ab,c"},
+		{"nested prefixes", Filter{Spans: []record.Span{record.Prefix("a"), record.Prefix("aa"), record.Prefix("aab")}},
+			"1:a 2:aab 3:a,-ab"},
+		{"keys and prefix", Filter{Spans: []record.Span{record.SingleKey("aab"), record.SingleKey("c"), record.Prefix("a")}},
+			"1:a 2:aab 3:a,-ab,c"},
 		{"span", Filter{Spans: []record.Span{{Start: "ab", End: "c"}}}, "1:b 2:-b 3:-ab,b/x"},
 		{"span without end", Filter{Spans: []record.Span{{Start: "b/"}}}, "3:b/x,c"},
 		{"empty span", Filter{Spans: []record.Span{{Start: "b", End: "b"}}}, ""},
@@ -100,7 +102,8 @@ func TestFilter(t *testing.T) {
 		{"first and last event", Filter{Spans: []record.Span{record.SingleKey("a"), {Start: "c"}}}, "1:a 3:a,c"},
 		{"no puts", Filter{Spans: []record.Span{record.Prefix("")}, NoPuts: true}, "2:-b 3:-ab"},
 		{"no deletes", Filter{Spans: []record.Span{record.Prefix("")}, NoDeletes: true}, "1:a,b 2:aab 3:a,b/x,c"},
-		{"no puts, some messages empty", Filter{Spans: []record.Span{record.SingleKey("c"), record.Prefix("a")}, NoPuts: true}, "3:-ab"},
+		{"no puts, some messages empty", Filter{Spans: []record.Span{record.SingleKey("c"), record.Prefix("a")}, NoPuts: true},
+			"3:-ab"},
 	}
 	for _, together := range []bool{false, true} {
 		h := &Hub{}
@@ -436,7 +439,8 @@ func TestEndedWatchersSkipNothing(t *testing.T) {
 // memory.
 func TestEventsAreShared(t *testing.T) {
 	h := &Hub{}
-	a, b := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0), add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
+	a := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
+	b := add(t, h, Filter{Spans: []record.Span{record.Prefix("a")}}, 0)
 	one := add(t, h, Filter{Spans: []record.Span{record.SingleKey("a1")}}, 0)
 	events := []history.Event{event(1, "a1"), event(1, "a2"), event(1, "b1"), event(1, "b2"), event(1, "b3")}
 	h.Publish(1, events)

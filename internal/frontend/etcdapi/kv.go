@@ -210,7 +210,9 @@ func (s *Server) limitedRange(ctx context.Context, r *pb.RangeRequest, most size
 var errLarge = errors.New("too many keys to read while writers wait")
 
 // read answers a range. The header always has the current revision of the store, even if an older one is read.
-func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span record.Span, most sizeLimit) (*pb.RangeResponse, error) {
+func (s *Server) read(
+	ctx context.Context, r *pb.RangeRequest, span record.Span, most sizeLimit,
+) (*pb.RangeResponse, error) {
 	o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}
 	now := int64(0)
 	if o.Revision > 0 {

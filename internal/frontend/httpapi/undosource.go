@@ -252,7 +252,9 @@ func (u *undoCall) fromBackupAtRevision(h history.History, revision int64) (undo
 }
 
 // fromBackup returns the newest complete backup among the suitable ones.
-func (u *undoCall) fromBackup(h history.History, lost api.Fallback, suitable func(api.Backup) bool) (undo.Source, error) {
+func (u *undoCall) fromBackup(
+	h history.History, lost api.Fallback, suitable func(api.Backup) bool,
+) (undo.Source, error) {
 	b, err := u.findBackup(h, suitable, nil)
 	if errors.Is(err, errNoBackup) {
 		failure := beyondHistory(h)
@@ -294,7 +296,9 @@ var (
 
 // findBackup returns the newest suitable backup that is complete, or errNoBackup. Unless wanted is nil, the backup must
 // also have a selected key for which wanted returns true.
-func (u *undoCall) findBackup(h history.History, suitable func(api.Backup) bool, wanted func(*undo.Version) bool) (api.Backup, error) {
+func (u *undoCall) findBackup(
+	h history.History, suitable func(api.Backup) bool, wanted func(*undo.Version) bool,
+) (api.Backup, error) {
 	backups := u.c.api.backend.Backups()
 	if backups == nil {
 		return api.Backup{}, errNoBackup

@@ -263,7 +263,9 @@ func (h *clientHistory) write(client int, kind, key string, cmd *kv.Command) *re
 }
 
 // transact sends a transaction: if a key has not changed since a random revision, it writes two keys, otherwise one.
-func (h *clientHistory) transact(p *process, client int, key func(string) string, timeout time.Duration, done func(error)) {
+func (h *clientHistory) transact(
+	p *process, client int, key func(string) string, timeout time.Duration, done func(error),
+) {
 	a := key("k/")
 	value := h.value()
 	cmp := kv.Compare{Key: a, Target: kv.TargetModRevision, Op: kv.Less, Number: 1 + h.rand.Int64N(h.lastRev+1)}

@@ -85,7 +85,8 @@ func (h *clientHistory) checkRetained(p *process) {
 	want := slices.DeleteFunc(slices.Clone(h.events), func(e history.Event) bool {
 		return e.Revision <= retained.Compacted() || e.Revision > retained.Revision()
 	})
-	if !slices.EqualFunc(eventsFrom(retained, 1), want, func(a, b history.Event) bool { return reflect.DeepEqual(a, b) }) {
+	same := func(a, b history.Event) bool { return reflect.DeepEqual(a, b) }
+	if !slices.EqualFunc(eventsFrom(retained, 1), want, same) {
 		h.w.failf("the history of member %d differs from the events that were applied", p.member.id)
 	}
 }
