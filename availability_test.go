@@ -475,7 +475,7 @@ func TestLeadersDiskHangs(t *testing.T) {
 	})
 }
 
-// These tests are about members whose data differs from that of the others.
+// These tests cover members whose data differs from their peers'.
 
 // newFaultyCluster starts n members. From the time that the ID of one is stored in faulty, that member applies
 // commands as modified by change.

@@ -49,7 +49,7 @@ type kvstore struct {
 	backups *backup.Schedule // nil if backups are turned off; set before the member serves requests
 
 	committedAtStart uint64     // reads wait until this entry is applied
-	failC            chan error // why the member cannot continue; has space for three (see reportFailure)
+	failC            chan error // why the member cannot continue; buffers three errors (see reportFailure)
 
 	*members.Changer // sends membership changes to confChangeC
 	*status.Reporter // status, health checks and availability
@@ -496,7 +496,7 @@ func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FS
 	}, n.Table(), loaded)
 }
 
-// reportFailure sends err to failC, unless it is nil. The raft loop, the WAL writer and the state machine each report
+// reportFailure sends err to failC unless err is nil. The raft loop, the WAL writer and the state machine each report
 // at most one failure.
 func (s *kvstore) reportFailure(err error) {
 	if err != nil {

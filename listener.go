@@ -49,8 +49,8 @@ type portServer interface {
 	Close() error
 }
 
-// openPorts opens the ports for the HTTP API, peers and profiles, and the files that serving needs: certificates and
-// the audit log. The ports for health checks and etcd's API follow in addServers.
+// openPorts opens the ports for the HTTP API, peers and profiles, and the files that the servers need: certificates and
+// the audit log. The ports for health checks and etcd's API are opened later, in addServers.
 func (s *server) openPorts() error {
 	if err := s.loadIdentity(); err != nil {
 		return err

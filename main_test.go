@@ -47,7 +47,7 @@ func startServer(t *testing.T, flags ...string) *server {
 }
 
 // dropPorts lets a started server continue without its ports, because virtual time does not pass while a real port is
-// served.
+// being served.
 func (s *server) dropPorts(t *testing.T) {
 	must(t, s.closePorts())
 	s.serving.Stop(t.Context())

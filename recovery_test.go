@@ -36,7 +36,7 @@ import (
 	"pontoon/internal/testing/effort"
 )
 
-// This file tests how a member gets its data back: from its own snapshot and log, or from the leader's snapshot.
+// This file tests how a member recovers its data: from its own snapshot and log, or from the leader's snapshot.
 
 func TestSnapshotAndRestart(t *testing.T) {
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
@@ -568,8 +568,8 @@ func TestPromisesAreSavedFirst(t *testing.T) {
 // largeValue returns a different value for each key. 200 of them exceed both a transaction and the recent history.
 func largeValue(key string) string { return fmt.Sprintf("%*s", 64<<10, key) }
 
-// A delete can be undone after all members have restarted from a snapshot, and another one has become the leader. In
-// the long version, it is larger than the recent history.
+// A delete can be undone after all members have restarted from a snapshot and the leader has changed. In the long
+// version of the test, the delete is larger than the recent history.
 func TestUndoAfterRestart(t *testing.T) {
 	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
 		const tooMany = 200 // for one transaction
@@ -635,7 +635,7 @@ func snapshotsInclude(c *testCluster, index uint64) bool {
 	return true
 }
 
-// These tests are about restarts, and disks that fail or were rolled back.
+// These tests cover restarts, and disks that fail or were rolled back.
 
 // A member without data must not report that a key does not exist, not even to stale reads.
 func TestNoReadsWithoutData(t *testing.T) {

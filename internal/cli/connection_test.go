@@ -29,7 +29,7 @@ func TestOnlyListener(t *testing.T) {
 	}
 }
 
-// explain recognizes the texts of the standard library's errors.
+// explain recognizes the standard library's error messages.
 func TestConnectionErrorsGetHints(t *testing.T) {
 	untrusted := httptest.NewTLSServer(nil)
 	defer untrusted.Close()

@@ -26,7 +26,7 @@ func (s Stopped) Error() string { return "stopped by a signal: " + s.By.String()
 const signalDebounce = 500 * time.Millisecond
 
 // SignalContext returns a context that ends at the first signal, so that the process stops gracefully. A second signal
-// calls exit. The signals are SIGINT, SIGTERM and those in more.
+// calls exit. SignalContext handles SIGINT, SIGTERM and any signals passed as more.
 func SignalContext(exit func(code int), more ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)

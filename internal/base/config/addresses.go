@@ -24,7 +24,7 @@ type Endpoint struct {
 // HTTPPort returns the port of the HTTP API. Its address is empty if the API is disabled.
 func (c *Config) HTTPPort() Endpoint { return Endpoint{c.ListenClient, c.ClientFlag, c.Secure()} }
 
-// PeerPorts returns the ports for peers. There is only one, except with TLSByScheme.
+// PeerPorts returns the peer ports. There is only one unless TLSByScheme is set.
 func (c *Config) PeerPorts() []Endpoint {
 	if !c.TLSByScheme {
 		return []Endpoint{{c.ListenPeer, c.PeerFlag, c.PeerTLS()}}

@@ -1,6 +1,6 @@
 package config
 
-// Behavior contains the settings that have no flags, and depend only on whether a member is started with Pontoon's
+// Behavior contains the settings that have no flags. They depend only on whether a member is started with Pontoon's
 // flags or with etcd's. Pontoon's flags leave all of them false, which is the safe value.
 type Behavior struct {
 	// OptionalTokens accepts clients without a token until authentication is enabled in the data, even with TLS and
@@ -14,16 +14,17 @@ type Behavior struct {
 	// are ignored, and a secret or a certificate enables TLS for both clients and peers.
 	TLSByScheme bool
 	// MembersFromDisk takes this member's ID and its peers from the data directory. The flags have no IDs, and describe
-	// the cluster only for the first start (see ApplyFirstStart). Otherwise, each start compares them with the data.
+	// the cluster only for the first start (see ApplyFirstStart). Otherwise, the flags are compared with the data at
+	// each start.
 	MembersFromDisk bool
 
 	anyHost       bool // without AllowedHosts, requests may have any Host header
-	capsDataLimit bool // MaxDataBytes is reduced to what fits into memory
-	nestsDataDir  bool // the files are in member/pontoon below --data-dir
+	capsDataLimit bool // MaxDataBytes is reduced to what fits in memory
+	nestsDataDir  bool // the files are in member/pontoon under --data-dir
 	rewordsAdvice bool // see Reword
 }
 
-// etcdBehavior is everything in which pontoon etcd differs from pontoon, once etcd's settings have been translated.
+// etcdBehavior lists all the ways in which pontoon etcd differs from pontoon once etcd's settings have been translated.
 var etcdBehavior = Behavior{
 	OptionalTokens:  true, // operators run etcdctl auth enable, or rely on client certificates
 	PublicMetrics:   true, // existing Prometheus jobs send no token

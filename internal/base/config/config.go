@@ -3,7 +3,7 @@
 //
 //	config.go       Config, its flags, and their validation
 //	addresses.go    where the member listens, and which URLs it advertises
-//	behavior.go     everything in which a member behaves differently under pontoon etcd
+//	behavior.go     all the ways in which a member behaves differently under pontoon etcd
 //	etcd.go         etcd's flags, variables and configuration file, for pontoon etcd
 //	etcdpeers.go    etcd's settings for the peer ports and for the first start
 //	etcdtable.go    which of etcd's settings are honored, ignored or refused

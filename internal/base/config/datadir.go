@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 )
 
-// inEtcdLayout returns where a member keeps its files with nestsDataDir, given the value of --data-dir.
+// inEtcdLayout returns where a member keeps its files if nestsDataDir is set, given the value of --data-dir.
 func inEtcdLayout(dir string) string { return filepath.Join(dir, "member", "pontoon") }
 
 // LocateData returns the directory that contains a member's files, given the value of --data-dir. It is dir itself,

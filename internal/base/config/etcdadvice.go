@@ -11,7 +11,7 @@ import (
 
 // Messages are written with Pontoon's flags, which a member does not accept when it runs as etcd. This file rewords the
 // messages, so that the code that writes a message does not need to know how the member was started.
-// Only messages that cannot occur with Pontoon's flags name etcd's settings themselves.
+// A message names etcd's settings directly only if it cannot occur with Pontoon's flags.
 
 // etcdEquivalents maps Pontoon's flags to the equivalent etcd settings.
 var etcdEquivalents = map[string]string{
@@ -63,7 +63,7 @@ var etcdWordings = []struct{ pontoon, etcd string }{
 	},
 }
 
-// replaceAdvice matches the advice to remove a member and add a new one. Its group is the ID of the old member.
+// replaceAdvice matches the advice to remove a member and add a new one. It captures the old member's ID.
 var replaceAdvice = regexp.MustCompile(
 	`remove it \(pontoon members remove ([0-9]+) [^"]*?\) and add a new one, for example with ID [0-9]+`)
 
@@ -104,7 +104,8 @@ func (b Behavior) Reword(message string) string {
 // ownFlags returns Pontoon's flags, which must not be changed.
 var ownFlags = sync.OnceValue(func() *pflag.FlagSet { return new(Default()).flagSet() })
 
-// translateFlag returns what replaces one of Pontoon's flags: etcd's flag if there is one, and otherwise the variable.
+// translateFlag returns the equivalent of a Pontoon flag: etcd's flag if there is one, and otherwise the environment
+// variable.
 func translateFlag(name string) string {
 	if equivalent, ok := etcdEquivalents[name]; ok {
 		return "--" + equivalent

@@ -176,11 +176,11 @@ var (
 		"the connection was closed before the response: read the key before you retry")
 )
 
-// Error describes one occurrence of a declared error more precisely. If an Error wraps another, clients get the hint of
-// the outer one.
+// Error describes one occurrence of a declared error more precisely. If an Error wraps another, clients get the outer
+// hint.
 type Error struct {
 	Err    error  // a declared error, or an error that wraps one
-	Detail string // what has happened; the default is the text of Err
+	Detail string // what happened; the default is the text of Err
 	Hint   string // what the client or the operator can do; the default is the declared hint
 }
 
@@ -244,8 +244,8 @@ func declare(code api.Code, outcome api.Outcome, title, text, hint string) error
 //lint:ignore ST1012 In this package, the names of errors have no prefix.
 var HeapLow = fmt.Errorf("%w: too few members have free memory", MemoryLow)
 
-// Find returns the response for err: that of the declared error which it wraps, otherwise of Internal. The hint is
-// always the declared one, even if err is an [Error].
+// Find returns the response for the declared error that err wraps, or for Internal if there is none. The hint is always
+// the declared one, even if err is an [Error].
 func Find(err error) api.Error {
 	d := find(err)
 	switch { // errors of a context come last, because they say little about the request

@@ -153,7 +153,7 @@ func TestServerLogLevels(t *testing.T) {
 	}
 }
 
-// ErrorLog recognizes the text with which net/http reports a panic.
+// ErrorLog recognizes the message that net/http logs for a panic.
 func TestHandlerPanicIsLogged(t *testing.T) {
 	core, logs := observer.New(zapcore.ErrorLevel)
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("boom") }))

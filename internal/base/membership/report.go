@@ -4,8 +4,8 @@ import "context"
 
 type reportKey struct{}
 
-// WithReport returns a context for a membership request, through which ReportChange sets *made. The audit log needs
-// this, because a request also succeeds if there was nothing to change.
+// WithReport returns a context for a membership request. ReportChange uses that context to set *made. The audit log
+// needs this because a request succeeds even if there is nothing to change.
 func WithReport(ctx context.Context, made *bool) context.Context {
 	return context.WithValue(ctx, reportKey{}, made)
 }

@@ -1,5 +1,5 @@
 // Package strictjson reads a JSON text (RFC 8259) with a known structure. It rejects everything else: bad syntax,
-// invalid UTF-8, unpaired surrogates, unknown and duplicate fields, null, values of another type, and data after the
+// invalid UTF-8, unpaired surrogates, unknown and duplicate fields, null, values of the wrong type, and data after the
 // outermost object. Each error wraps errs.BadRequest and names the location, such as `then[2].put.vaule`.
 //
 // The caller requests the values in the order in which they appear, and the decoder only reads a value of the requested
@@ -35,7 +35,7 @@ type Reader struct {
 	line    int64  // line number in NDJSON, starting at 1, for errors; 0 for plain JSON
 }
 
-// Reset starts reading a text. line is its line number, for errors, or 0 if it is the whole body of a request.
+// Reset starts reading data. line is the line number for error messages, or 0 if data is a whole request body.
 func (r *Reader) Reset(data []byte, line int64) {
 	r.data = data
 	r.source = *bytes.NewBuffer(data)
@@ -50,7 +50,8 @@ type step struct {
 	index int
 }
 
-// Place returns the line and the path of the current value, for errors. It is empty at the top level of a body.
+// Place returns the line and path of the current value, for error messages. The result is empty at the top level of a
+// body.
 func (r *Reader) Place() string {
 	var b strings.Builder
 	if r.line > 0 {
@@ -72,7 +73,7 @@ func (r *Reader) Place() string {
 	return b.String()
 }
 
-// Invalid returns an error at the current place.
+// Invalid returns an error that names the current location.
 func (r *Reader) Invalid(what string) error {
 	return &errs.Error{Err: errs.BadRequest, Detail: cmp.Or(r.Place(), "the body") + ": " + what}
 }
@@ -240,7 +241,7 @@ func (r *Reader) Array(read func(i int) error) error {
 	return r.token(jsontext.KindEndArray, "]")
 }
 
-// Text reads a string. The result may be part of the input.
+// Text reads a string. The result may share memory with the input.
 func (r *Reader) Text() ([]byte, error) { return r.TextAs("a string") }
 
 // TextAs is like Text. If the value is not a string, the error says that want was expected.
@@ -272,7 +273,7 @@ func (r *Reader) Integer(least, most int64) (int64, error) {
 }
 
 // Number reads a number as text. It truncates a very long number, but the result is still too long for 64 bits.
-// want describes the expected value, for errors.
+// want describes the expected value in error messages.
 func (r *Reader) Number(want string) (string, error) {
 	digits, err := r.raw(jsontext.KindNumber, want)
 	if err != nil {

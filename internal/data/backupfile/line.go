@@ -38,7 +38,7 @@ func (l *Line) Leased() bool { return l.Lease != 0 || l.TTL != 0 }
 var lineFields = strictjson.Fields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
 	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens", "protected", "replaces"}
 
-// parseLine parses the line in r. The value of the entry may be part of the line.
+// parseLine parses the line in r. The entry's value may share memory with the input.
 func parseLine(r *kvjson.Reader, limits *Limits) (l Line, err error) {
 	seen, err := r.Object(lineFields, func(name string) (err error) {
 		switch name {

@@ -16,13 +16,13 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// Verify reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and tokens,
+// Verify reads a backup and checks that it is complete and can be restored. It returns the key count, the token count
 // and the highest revision.
 func Verify(backup io.Reader) (api.Trailer, error) {
 	return Read(backup, func(Line) error { return nil })
 }
 
-// Read is like Verify, and calls visit for each line. If visit fails, it stops and returns that error.
+// Read is like Verify, but also calls visit for each line. If visit fails, Read stops and returns that error.
 func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
 	err := r.Each(visit)
@@ -35,7 +35,7 @@ func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 	return r.Totals(), nil
 }
 
-// Limits are the limits for each entry.
+// Limits are the limits that apply to each entry.
 type Limits struct {
 	KeyBytes       int
 	ValueBytes     int64
@@ -61,7 +61,7 @@ type Options struct {
 }
 
 // Reader reads and checks one line at a time. If the content is invalid, its methods return an *errs.Error that names
-// the line. Errors of the source are returned unchanged.
+// the line. Errors from the underlying reader are returned unchanged.
 type Reader struct {
 	options Options
 	lines   lineReader
@@ -86,8 +86,8 @@ func NewReader(src io.Reader, o Options) *Reader {
 // LineNumber returns the number of the last line that was read, starting at 1.
 func (r *Reader) LineNumber() int64 { return r.number }
 
-// Totals returns the numbers of items and tokens that have been read, and the highest revision. End is set once the
-// trailer has been read and matches these numbers.
+// Totals returns the counts of items and tokens read so far, and the highest revision. End is set once the trailer has
+// been read and matches these counts.
 func (r *Reader) Totals() api.Trailer { return r.totals }
 
 // Each calls visit for each line of a backup, until a line is invalid or visit fails. It also checks the tokens.
@@ -187,7 +187,7 @@ func (r *Reader) nextText() ([]byte, error) {
 	}
 }
 
-// checkTrailer compares the numbers in the trailer with the lines that were read.
+// checkTrailer compares the counts in the trailer with the lines that were read.
 func (r *Reader) checkTrailer(trailer api.Trailer) error {
 	const mismatch = "line %d: the last line says %d %s, but there are %d; the export is incomplete"
 	if trailer.Items != r.totals.Items {
@@ -207,8 +207,8 @@ func (r *Reader) Incomplete(detail string) error {
 	return &errs.Error{Err: errs.BadRequest, Detail: detail}
 }
 
-// DecodeToken returns the token in the line that Next has just returned, and sets l.Expired. It is a separate step, so
-// that the caller can first reserve the memory, or skip the token.
+// DecodeToken returns the token in the line that Next has just returned, and sets l.Expired. It is a separate step so
+// that the caller can reserve memory first or skip the token.
 func (r *Reader) DecodeToken(l *Line) (kv.SavedToken, error) {
 	t, err := kv.DecodeToken(l.Value)
 	l.Expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli()

@@ -44,13 +44,13 @@ func WriteExport(ctx context.Context, w io.Writer, v *kv.View, authRequired bool
 type Export struct {
 	Span         record.Span
 	KeysOnly     bool       // omits the values, so the export cannot be imported
-	Tokens       *kv.Rights // selects the tokens whose rights are included in these; nil omits all tokens
+	Tokens       *kv.Rights // selects the tokens whose rights are a subset of these; nil omits all tokens
 	AuthRequired bool       // clients need credentials even if the state does not require tokens
 }
 
-// Walk calls token with the line of each token, and then entry with each entry, until entry fails. The caller encodes
-// the entries, so that it can send a large value in pieces. Walk returns the trailer, which the caller must write only
-// if there was no error.
+// Walk calls the token callback for each token line, and then the entry callback for each entry, stopping at the first
+// error. The caller encodes the entries, so that it can send a large value in pieces. Walk returns the trailer, which
+// the caller must write only if there was no error.
 func (x Export) Walk(v *kv.View, token func(line []byte), entry func(*api.Entry) error) (end api.Trailer, err error) {
 	end = api.Trailer{End: true, Revision: v.Revision()}
 	if x.Tokens != nil {
@@ -85,7 +85,7 @@ func ProtectsKeys(s *kv.State, authRequired bool) bool {
 	return (authRequired || s.NeedsToken()) && !s.IsPublic()
 }
 
-// AppendVersion appends the line of a saved plan that brings a version back. For spill, see api.Entry.StreamJSON.
+// AppendVersion appends the saved-plan line that restores v. For spill, see api.Entry.StreamJSON.
 func AppendVersion(dst []byte, v *undo.Version, spill func([]byte) []byte) []byte {
 	e := api.Entry{Key: v.Key, Value: v.Value, ModRevision: v.ModRevision}
 	if v.Exists && v.Value == nil {

@@ -1,7 +1,7 @@
-// Package codec is the binary encoding that log entries, snapshots and records are made of.
+// Package codec implements the binary encoding of log entries, snapshots and records.
 //
-// A type has one function that lists its fields in order. It works in both directions, so encoder and decoder cannot
-// differ:
+// Each type has one function that lists its fields in order. That function both encodes and decodes ("codes") them, so
+// the two directions cannot diverge:
 //
 //	func (p *person) code(c *codec.Coder) {
 //		c.String(&p.name)
@@ -44,10 +44,10 @@ func Decoder(b []byte) Coder { return Coder{b: b, reading: true} }
 // Decoding reports whether c is a decoder.
 func (c *Coder) Decoding() bool { return c.reading }
 
-// Encoded returns what an encoder has written. It is valid until Reset.
+// Encoded returns what an encoder has written. The result is valid until the next call to Reset.
 func (c *Coder) Encoded() []byte { return c.b }
 
-// Reset empties an encoder, and keeps its memory.
+// Reset empties an encoder but keeps its buffer.
 func (c *Coder) Reset() { c.b = c.b[:0] }
 
 // Remaining returns the number of bytes that a decoder has yet to read.
@@ -64,10 +64,10 @@ func (c *Coder) Fail(err error) {
 	c.b = nil
 }
 
-// Corrupt fails with an error that wraps ErrCorrupt.
+// Corrupt calls Fail with an error that wraps ErrCorrupt.
 func (c *Coder) Corrupt(what string) { c.Fail(fmt.Errorf("%s: %w", what, ErrCorrupt)) }
 
-// Number codes an integer. A negative one is encoded in two's complement.
+// Number codes an integer. Negative values are encoded in two's complement.
 func Number[T ~uint8 | ~int | ~int64 | ~uint32 | ~uint64](c *Coder, v *T) {
 	if !c.reading {
 		c.b = binary.AppendUvarint(c.b, uint64(*v))
@@ -100,7 +100,7 @@ func (c *Coder) Bool(v *bool) {
 	}
 }
 
-// Duration codes a duration in whole milliseconds. A decoder accepts only those from 0 to limit.
+// Duration codes a duration in whole milliseconds. A decoder accepts only durations from 0 to limit.
 func (c *Coder) Duration(v *time.Duration, limit time.Duration) {
 	ms := v.Milliseconds()
 	Number(c, &ms)

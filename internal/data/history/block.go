@@ -42,7 +42,7 @@ type blockTotals struct {
 	events       int
 	baseBytes    int64 // size of the authors and base records; a record counts only when an event has replaced it
 	deletedBytes int64 // size of the records that the events have deleted
-	peakData     int64 // the largest size of the data while events were added
+	peakData     int64 // the peak data size while events were being added
 }
 
 // block contains the events of the revisions from first to last. It only grows: a copy of the struct can be read while

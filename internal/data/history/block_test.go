@@ -71,7 +71,7 @@ func FuzzBlock(f *testing.F) {
 	})
 }
 
-// The digest does not include the key of an event that created it.
+// If an event creates a key, the digest does not include that key.
 func TestEventOfUnknownKey(t *testing.T) {
 	s := newStore(DefaultLimits)
 	s.put("k", "v")

@@ -48,7 +48,7 @@ func (d *Decoder) Decode(section Section, part []byte) error {
 	return in.End()
 }
 
-// Share must be called with each current entry, after the section Bases. The parts omit the values that the history
+// Share must be called with each current entry, after the Bases section. The parts omit the values that the history
 // shares with these entries.
 func (d *Decoder) Share(current record.Record) { d.archive.found(current) }
 
@@ -90,7 +90,7 @@ func (d *Decoder) linkEvents(r *Recorder, current Entries) error {
 		events[i] = event{revision: e.revision, prev: e.prev, next: next, author: unique.Make(e.author).Value()}
 		after[e.key] = e.prev
 	}
-	r.events = events[:0] // each event is overwritten with itself and its hash
+	r.events = events[:0] // each event is overwritten with a copy that includes its hash
 	for _, e := range events {
 		r.append(e)
 	}

@@ -20,17 +20,17 @@ func NewEncoder(r *Recorder) *Encoder {
 }
 
 // Encode returns the parts of a section. A part is valid only until the next one is returned. Each section can be read
-// once. After Pages, the encoder no longer keeps the archive in memory.
+// only once. After Pages, the encoder no longer keeps the archive in memory.
 func (e *Encoder) Encode(section Section) iter.Seq[[]byte] {
 	all := [...]iter.Seq[[]byte]{Blocks: e.blocks, Bases: e.bases, Pages: e.pages, Recent: e.recent, Times: e.times}
 	return all[section]
 }
 
-// Digest returns the hashes of what was encoded. After the last section, it equals Recorder.Digest, unless the history
-// was corrupted in memory.
+// Digest returns the hashes of what was encoded. After the last section, the result equals Recorder.Digest unless the
+// history was corrupted in memory.
 func (e *Encoder) Digest() Digest { return e.digest }
 
-// part encodes a value with its method code.
+// part encodes a value by calling its code method.
 func (e *Encoder) part(code func(*codec.Coder)) []byte {
 	e.out.Reset()
 	code(&e.out)

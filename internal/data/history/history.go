@@ -29,8 +29,8 @@ type contents struct {
 // bytes returns the memory that the events use, including those in the archive.
 func (c *contents) bytes() int64 { return c.size + c.archive.bytes() }
 
-// History is the history at one moment. It is not affected by later changes of its Recorder, and is safe for concurrent
-// use.
+// History is a point-in-time view of the history. It is not affected by later changes to its Recorder, and is safe for
+// concurrent use.
 type History struct {
 	contents // a copy that is only read
 	revision int64
@@ -178,15 +178,15 @@ func (h History) Before(key string, revision int64) (record.Entry, bool) {
 	return record.Entry{}, false
 }
 
-// Step is one step of Rewind. It gives a key an earlier record, or deletes the key.
+// Step is one step of Rewind. It reverts a key to an earlier record or deletes the key.
 type Step struct {
-	Record  record.Record // with Delete, only its key matters
+	Record  record.Record // if Delete is set, only the key matters
 	Delete  bool
 	Rebuilt bool // Record was unpacked from the archive, and needs memory of its own
 }
 
 // Rewind returns the steps that turn the current entries into those of a revision, which must be at least Compacted.
-// They must be applied in order: there is one for each later event that is not archived, and then one for each key
+// The steps must be applied in order: there is one for each later event that is not archived, and then one for each key
 // that has changed in each later block of the archive.
 func (h History) Rewind(revision int64) iter.Seq[Step] {
 	return func(yield func(Step) bool) {
@@ -208,7 +208,7 @@ func (h History) Rewind(revision int64) iter.Seq[Step] {
 	}
 }
 
-// stepTo returns the step that gives a key the result of recordAfter.
+// stepTo returns the step that reverts a key to the result of recordAfter.
 func (b *block) stepTo(key, at int) Step {
 	r := b.recordAfter(key, at)
 	if r == record.None {

@@ -9,10 +9,10 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// Recorder is the side of the history that changes. It is not safe for concurrent use.
+// Recorder is the writable side of the history. It is not safe for concurrent use.
 type Recorder struct {
 	contents
-	changes []event // of the next revision; Finish moves them to the events
+	changes []event // the changes for the next revision; Finish moves them to events
 }
 
 // NewRecorder returns a recorder without events.
@@ -26,8 +26,8 @@ func NewRecorder(from Retention) Recorder {
 	}}
 }
 
-// History returns the finished revisions for reading, in constant time. revision is the store's current revision, and
-// data the size of its data.
+// History returns a read-only view of the finished revisions in constant time. revision is the store's current
+// revision, and data is its data size.
 func (r *Recorder) History(revision, data int64) History {
 	return History{contents: r.contents, revision: revision, data: data}
 }
@@ -91,8 +91,8 @@ func (r *Recorder) append(e event) {
 	r.sum += e.hash
 }
 
-// Rollback takes back all changes after a revision, finished or not. Only Add and Finish may have changed r since, and
-// no History or clone that has these changes may be used again.
+// Rollback discards all changes after a revision, finished or not. Only Add and Finish may have changed r since that
+// revision. A History or clone that contains the discarded changes must not be used again.
 func (r *Recorder) Rollback(revision int64) {
 	r.changes = nil
 	for i, e := range slices.Backward(r.events) {
@@ -106,8 +106,8 @@ func (r *Recorder) Rollback(revision int64) {
 	}
 }
 
-// Clone returns an independent copy of the finished revisions in constant time. Both share the events, until the clone
-// adds one.
+// Clone returns an independent copy of the finished revisions in constant time. The clone shares r's events until it
+// adds one of its own.
 func (r *Recorder) Clone() Recorder {
 	c := Recorder{contents: r.contents}
 	c.events = slices.Clip(r.events)
@@ -124,7 +124,7 @@ func (r *Recorder) CloneAfter(revision int64) Recorder {
 	return c
 }
 
-// Digest has a hash of each part of the history. Replicas with the same history have the same Digest.
+// Digest contains a hash of each part of the history. Replicas with the same history have the same Digest.
 type Digest struct{ Recent, Archive, Limits, Times uint64 }
 
 // Digest returns the hashes that the parts had when they were added, in constant time.
@@ -132,7 +132,7 @@ func (r *Recorder) Digest() Digest {
 	return Digest{Recent: r.sum, Archive: r.archive.hash(), Limits: r.limits.hash(), Times: r.timeline.sum}
 }
 
-// Check verifies what snapshots do not contain, by comparing r with the result of encoding and decoding it.
+// Check verifies the values that snapshots omit. It compares r with the result of encoding and decoding it.
 func (r *Recorder) Check(decoded *Recorder) error {
 	switch {
 	case r.size != decoded.size:

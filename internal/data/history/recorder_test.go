@@ -69,7 +69,7 @@ func TestArchiveReleasesEvents(t *testing.T) {
 	}
 }
 
-// A recorder and its clones must not write to the same spare capacity of the slice of events.
+// A recorder and its clones must not write to the same spare capacity in the events slice.
 func TestClonesAppendSeparately(t *testing.T) {
 	base := newStore(DefaultLimits)
 	base.events = make([]event, 0, 10)
@@ -88,7 +88,7 @@ func TestClonesAppendSeparately(t *testing.T) {
 	}
 }
 
-// Changes that are rolled back leave nothing behind, not even in the spare capacity of the events.
+// Changes that are rolled back leave nothing behind, not even in the spare capacity of the events slice.
 func TestRollback(t *testing.T) {
 	s := newStore(DefaultLimits)
 	s.events = make([]event, 0, 3)

@@ -17,7 +17,7 @@ import (
 // A delete does not change the sum of data and history, because it only moves records from one to the other. So a
 // delete of any size stays in the history until later writes need its memory.
 //
-// The history has no clock, so it cannot drop events by age. The leader proposes that (see package quota).
+// The history has no clock, so it cannot drop events by age. The leader proposes those drops (see package quota).
 
 // Limits are the limits that the state enforces after each command, in bytes.
 type Limits struct {
@@ -85,7 +85,7 @@ func (l *Limits) room(data int64) int64 { return max(l.Total-data, l.Min) }
 // Shortened reports whether the most recent drop was caused by Limits.Total, and whether ForDisk was set then.
 func (h History) Shortened() (shortened, forDisk bool) { return h.shortened, h.shortenedForDisk }
 
-// PeakData returns roughly the largest size of the data during the period that the history covers.
+// PeakData returns the approximate peak data size during the period that the history covers.
 func (h History) PeakData() int64 {
 	peak := h.data
 	for i := range h.archive.len() {
@@ -117,11 +117,11 @@ func (r *Recorder) Retention() Retention {
 	}
 }
 
-// SetLimits sets the limits for later calls of Archive and Overflow.
+// SetLimits sets the limits for later calls to Archive and Overflow.
 func (r *Recorder) SetLimits(l Limits) { r.limits = l }
 
-// Archive compresses the oldest revisions until the others meet Limits.Recent. data is the size of the data before the
-// latest changes.
+// Archive compresses the oldest revisions until the rest fit within Limits.Recent. data is the size of the data before
+// the latest changes.
 func (r *Recorder) Archive(data int64) {
 	if r.size > r.limits.Recent {
 		r.archiveExcess(data)
@@ -148,8 +148,8 @@ func (r *Recorder) archiveExcess(data int64) {
 	}
 }
 
-// Overflow reports whether data and history together exceed Limits.Total, and the archive has a block to give up. to is
-// the last revision of the oldest block. Pass it to Shorten, and then ask again.
+// Overflow reports whether data and history together exceed Limits.Total and the archive has a block to drop. If so, to
+// is the last revision of the oldest block. Pass it to Shorten, and then call Overflow again.
 func (r *Recorder) Overflow(data int64) (to int64, overflows bool) {
 	if r.archive.len() == 0 || r.bytes() <= r.limits.room(data) {
 		return 0, false
@@ -235,7 +235,7 @@ func (h History) Excess(allowance int64) int64 {
 type period struct {
 	first    int64 // revision
 	bytes    int64
-	peakData int64 // about the largest size of the data during the period
+	peakData int64 // the approximate peak data size during the period
 }
 
 // periods returns all periods of the history, newest first.

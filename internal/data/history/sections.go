@@ -5,8 +5,8 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// Section is a kind of the parts in which a history is saved. Sections must be encoded and decoded in the order of
-// their numbers. The caller frames the parts, and saves the Retention and the current entries.
+// Section identifies one kind of part in a saved history. Sections must be encoded and decoded in numerical order. The
+// caller frames the parts, and saves the Retention and the current entries.
 type Section int
 
 // The first three sections contain the archive.

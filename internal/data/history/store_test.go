@@ -60,7 +60,7 @@ func (s *store) put(key string, values ...string) {
 
 func (s *store) read() History { return s.History(s.revision, s.data) }
 
-// intact reports whether the history still has its digest when it is encoded.
+// intact reports whether the history still matches its digest when it is encoded.
 func (s *store) intact() bool {
 	e := NewEncoder(&s.Recorder)
 	for section := range Times + 1 {

@@ -44,8 +44,8 @@ func (t *timeline) add(m mark) {
 	t.sum += m.hash()
 }
 
-// SetTime records when a new revision was created, and with it all later ones up to the next call. second is a Unix
-// time, or 0 if the time is unknown.
+// SetTime records when a new revision was created. The same time applies to all later revisions until the next call.
+// second is a Unix time, or 0 if the time is unknown.
 func (r *Recorder) SetTime(revision, second int64) {
 	t := &r.timeline
 	if second > 0 && t.needsMark(second) {

@@ -264,7 +264,7 @@ func (k *IdempotencyKey) code(c *codec.Coder) {
 	c.Fixed(k.Fingerprint[:])
 }
 
-// code codes a transaction that is nested in depth others.
+// code codes a transaction. depth is the number of transactions that enclose it.
 func (t *Txn) code(c *codec.Coder, depth int) {
 	c.Bool(&t.SeparateRevisions)
 	c.Bool(&t.CountsOnly)

@@ -5,8 +5,8 @@
 // no I/O except with the readers and writers that it is given. All that it knows about raft is the
 // index of log entries.
 //
-// It builds on three packages that follow the same rules: codec (the binary encoding), record (entries and spans) and
-// history (past changes).
+// The package builds on three others that follow the same rules: codec (the binary encoding), record (entries and
+// spans) and history (past changes).
 //
 // # Concepts
 //
@@ -28,7 +28,7 @@
 //
 // # Files
 //
-// To follow a put, read state.go from Apply on: applyCommand, run, execute, put, store and finishRevision.
+// To follow a put, read state.go starting at Apply: applyCommand, run, execute, put, store and finishRevision.
 //
 //	operations.go   the table that defines each kind of command; start here
 //	command.go      the types of commands and results
@@ -36,7 +36,7 @@
 //	codec.go        the format of log entries
 //	validate.go     which commands are valid
 //	rights.go       which commands a token may send
-//	quota.go        the quotas of tokens; withinQuota is the check
+//	quota.go        token quotas, which withinQuota checks
 //	subject.go      what the audit log records about a command
 //	records.go      the tree of the current entries
 //	history.go      the commands that shorten the history

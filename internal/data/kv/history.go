@@ -6,7 +6,7 @@ import (
 	"pontoon/internal/data/history"
 )
 
-// This file connects the state to its history, and has the commands that shorten the history.
+// This file connects the state to its history and implements the commands that shorten the history.
 
 // History returns the current history in constant time.
 func (s *State) History() history.History { return s.history.History(s.revision, s.Memory()) }

@@ -96,7 +96,7 @@ func (l *Loader) finishRevision() {
 		if !overflows {
 			return
 		}
-		s.history.Drop(to) // not Shorten, because loadedHistory is not a shortage
+		s.history.Drop(to) // not Shorten, because reaching loadedHistory does not mean that space is low
 	}
 }
 

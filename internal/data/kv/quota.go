@@ -160,10 +160,10 @@ func (s *State) ExceedsResults(c *Command) bool {
 }
 
 // withinQuota reports whether a command would keep its sender's usage within the sender's limits. It leaves the state
-// as it was.
+// unchanged.
 //
-// Most commands fit even in the worst case. Any other command is tried out, measured and undone. An estimate therefore
-// never causes a refusal here, and only has to be an upper bound.
+// Most commands fit even in the worst case. Any other command is executed tentatively, measured and undone. An estimate
+// therefore never causes a refusal here, and only has to be an upper bound.
 func (s *State) withinQuota(c *Command, index uint64) bool {
 	sender, limited := s.limitedSender(c)
 	if !limited {

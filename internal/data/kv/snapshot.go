@@ -61,7 +61,7 @@ const (
 // MaxHeaderSize is the maximum size of a snapshot's header in bytes.
 const MaxHeaderSize = 1 << 20
 
-// codeTotals codes the values that a state has only once, including the retention of its history.
+// codeTotals codes the values that occur once per state, including the retention of its history.
 func (s *State) codeTotals(c *codec.Coder, retention *history.Retention) {
 	codec.Number(c, &s.revision)
 	codec.Number(c, &retention.Compacted)

@@ -156,7 +156,7 @@ func (s *State) run(c *Command, index uint64) Result {
 	return s.execute(c, index)
 }
 
-// execute performs the operation of a command, such as put, unless its sender's quota forbids it.
+// execute performs a command's operation, such as put, unless the sender's quota forbids it.
 func (s *State) execute(c *Command, index uint64) Result {
 	if !s.withinQuota(c, index) {
 		return s.refuse(RefusedQuota)
@@ -292,7 +292,7 @@ func (s *State) noteChange(prev, next record.Record) {
 }
 
 // updateSums updates everything that is derived from the entries after next has replaced prev: the digest, the size,
-// the usage of quotas, and the keys of leases. Either record can be record.None.
+// quota usage, and the keys attached to leases. Either record can be record.None.
 func (s *State) updateSums(prev, next record.Record) {
 	before := prev.Entry()
 	after := next.Entry()
@@ -441,7 +441,7 @@ func (s *State) DropData() {
 // accident, but does not protect against deliberate collisions.
 func (s *State) Hash() uint64 { return s.hashWith(s.history.Digest()) }
 
-// hashWith is Hash with the given digest of the history.
+// hashWith is like Hash, but uses the given history digest.
 func (s *State) hashWith(past history.Digest) uint64 {
 	retention := s.history.Retention()
 

@@ -207,7 +207,7 @@ func checkLease(id int64) error {
 	return nil
 }
 
-// checkSpan allows one byte more than in a key, which SingleKey needs.
+// checkSpan allows bounds one byte longer than the longest key, because record.SingleKey needs the extra byte.
 func checkSpan(s record.Span) error {
 	if len(s.Start) > record.MaxKeySize+1 || len(s.End) > record.MaxKeySize+1 {
 		return fmt.Errorf("the ends of a span are too long, with %d and %d bytes", len(s.Start), len(s.End))

@@ -24,7 +24,7 @@ const (
 	MaxTTL = 365 * 24 * time.Hour
 )
 
-// WantTTL describes a valid TTL, for errors.
+// WantTTL describes a valid TTL in error messages.
 var WantTTL = fmt.Sprintf("a duration in whole milliseconds between %v and %dh (%d days), such as 30s or 1m30s",
 	MinTTL, MaxTTL/time.Hour, MaxTTL/(24*time.Hour))
 
@@ -65,7 +65,7 @@ func ParseLeaseID(s string) (int64, bool) {
 // Reader is a strictjson.Reader that also reads the parts of an entry.
 type Reader struct{ strictjson.Reader }
 
-// NewReader returns a reader for the body of a request.
+// NewReader returns a reader for a request body.
 func NewReader(body []byte) *Reader {
 	r := new(Reader)
 	r.Reset(body, 0)
@@ -87,7 +87,7 @@ func (r *Reader) Bound(asBase64 bool, limit int) (string, error) {
 	return string(b), err
 }
 
-// Value reads a value of up to limit bytes, which may be part of the input. It is never nil.
+// Value reads a value of up to limit bytes. The value may share memory with the input, and is never nil.
 func (r *Reader) Value(asBase64 bool, limit int64) ([]byte, error) {
 	return r.bytes(asBase64, limit, "value", errs.TooLarge)
 }
@@ -132,7 +132,7 @@ func (r *Reader) Lease() (int64, error) {
 // TTL reads a duration between MinTTL and MaxTTL.
 func (r *Reader) TTL() (time.Duration, error) { return r.TTLBetween(MinTTL, MaxTTL) }
 
-// TTLBetween is like TTL, with other limits. The duration must be a whole number of milliseconds.
+// TTLBetween is like TTL, but uses the given limits. The duration must be a whole number of milliseconds.
 func (r *Reader) TTLBetween(least, most time.Duration) (time.Duration, error) {
 	s, err := r.Text()
 	if err != nil {

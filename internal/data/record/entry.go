@@ -21,7 +21,7 @@ type Entry struct {
 // Exists reports whether e is an entry, and not the zero Entry that stands for an absent key.
 func (e *Entry) Exists() bool { return e.ModRevision != 0 }
 
-// Size returns the length of the key plus that of the value.
+// Size returns the combined length of the key and the value.
 func (e *Entry) Size() int64 { return int64(len(e.Key)) + int64(len(e.Value)) }
 
 // IsLeaseID reports whether a lease can have this ID. Zero means no lease. The ID -1 is reserved, because

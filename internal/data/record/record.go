@@ -1,8 +1,8 @@
 // Package record defines what the store keeps for a key. An Entry is a key with its value and revisions, a Record is
 // the compact form in which an entry is stored, and a Span is a range of keys.
 //
-// The current data (package kv) and its past (package history) share the same records, so each value is in memory only
-// once.
+// The current data (package kv) and its history (package history) share the same records, so each value is in memory
+// only once.
 package record
 
 import (
@@ -121,8 +121,7 @@ func (r Record) Bytes() []byte { return unsafe.Slice(unsafe.StringData(string(r)
 // Hash returns a digest of the record.
 func (r Record) Hash() uint64 { return xxhash.Sum64String(string(r)) }
 
-// Pivot returns a record without a value, with which a tree of records can look up a key. Only its
-// method Key may be called.
+// Pivot returns a record without a value, for looking up a key in a tree of records. Only its Key method may be called.
 func Pivot(key string) Record {
 	b := binary.AppendUvarint(make([]byte, 0, 64), uint64(len(key)))
 	return Record(append(b, key...))

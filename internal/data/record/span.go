@@ -31,7 +31,7 @@ func (s Span) Contains(key string) bool { return key >= s.Start && (s.End == "" 
 // Empty reports whether the span cannot contain any key.
 func (s Span) Empty() bool { return s.End != "" && s.Start >= s.End }
 
-// IsSingleKey reports whether the span is a result of SingleKey.
+// IsSingleKey reports whether the span has the form that SingleKey returns.
 func (s Span) IsSingleKey() bool {
 	start, ok := strings.CutSuffix(s.End, "\x00")
 	return ok && start == s.Start

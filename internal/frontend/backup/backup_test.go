@@ -50,7 +50,7 @@ func export(_ context.Context, w io.Writer) error {
 	return err
 }
 
-// fakeStore has no data, so its schedule needs another Write function than Export.
+// fakeStore has no data, so its schedule needs a Write function other than Export.
 type fakeStore struct {
 	frontend.Store
 	members    []membership.Member

@@ -26,7 +26,7 @@ import (
 // Store is the member that a Schedule backs up. Its methods must be safe for concurrent use.
 type Store interface {
 	frontend.Store
-	// CatchUp returns when the member has applied every write that was acknowledged before the call. Unlike a
+	// CatchUp waits until the member has applied every write that was acknowledged before the call. Unlike a
 	// linearizable read, it works on a member that is out of space, whose backups may go to another disk.
 	CatchUp(ctx context.Context) error
 	// Summary returns the size of the data.

@@ -21,8 +21,8 @@ import (
 type Disk interface {
 	// Contains reports whether a directory is on this file system, or would be if it were created.
 	Contains(dir string) bool
-	// KeepReserve returns a writer to f that fails before this file system is too full. It covers other file systems
-	// that share their free space with this one.
+	// KeepReserve returns a writer to f that fails before this file system gets too full. This also applies if f is on
+	// another file system that shares its free space with this one.
 	KeepReserve(f *os.File) io.Writer
 }
 

@@ -161,8 +161,8 @@ func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, err
 }
 
-// errRetryLogin uses Unavailable, so that etcd's Go client keeps trying to resume its watches, for which it logs in
-// first. The client returns the error of its first login to the application.
+// errRetryLogin uses Unavailable so that etcd's Go client keeps trying to resume its watches, which requires a login.
+// If its initial login fails, the client returns the error to the application.
 var errRetryLogin = status.Error(codes.Unavailable, "etcdserver: too many requests to log in; retry later")
 
 // maxLogins returns how many logins may wait. Each one uses memory and possibly a connection, and a quarter of the

@@ -136,7 +136,7 @@ func (s *Server) closeStuck(from share, n int64) bool {
 		}
 	}
 	if worst == nil {
-		// The search takes long if there are many connections.
+		// The search is slow if there are many connections.
 		s.noneStuck.Store(now.Add(fairshare.ReclaimEvery).UnixNano())
 		return false
 	}

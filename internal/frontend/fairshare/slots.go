@@ -31,8 +31,7 @@ const slotBits = 10
 
 var slotSeed = maphash.MakeSeed()
 
-// Acquire reserves one of limit slots, and reports whether this was possible. The caller returns the slot with
-// Release.
+// Acquire reserves one of limit slots, and reports whether it succeeded. The caller returns the slot with Release.
 func (s *Slots) Acquire(principal string, limit int) bool {
 	return s.acquire(principal, 1, int64(limit))
 }

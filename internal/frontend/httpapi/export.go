@@ -16,9 +16,10 @@ import (
 	"pontoon/internal/frontend"
 )
 
-// An export has all entries of a span at one revision, in the format of package backupfile. It reads a copy-on-write
-// clone, so it does not block writers, and its own memory does not depend on the size of the store. It does keep
-// entries in memory that are overwritten meanwhile, so Limits.MaxExports limits the number of concurrent exports.
+// An export has all entries of a span at one revision, in the backup format (package backupfile). It reads a
+// copy-on-write clone, so it does not block writers, and its own memory does not depend on the size of the store. It
+// does keep entries in memory that are overwritten meanwhile, so Limits.MaxExports limits the number of concurrent
+// exports.
 //
 // The trailer guarantees that the export is complete. It is therefore written only after the read has succeeded. After
 // an error, the connection is aborted, so that clients that ignore the trailer detect the error as well. If the

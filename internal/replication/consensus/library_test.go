@@ -9,10 +9,10 @@ import (
 	"pontoon/internal/replication/messages"
 )
 
-// These tests check what this package assumes about the raft library beyond its documentation. If one fails after an
+// These tests check the undocumented behavior of the raft library that this package relies on. If one fails after an
 // upgrade, see docs/contributing/workarounds.md.
 
-// rawReply gives m directly to raft, and returns raft's message to member 2 before any rule has changed it.
+// rawReply passes m directly to raft, and returns raft's message to member 2 before any rule has changed it.
 func (n *testNode) rawReply(t *testing.T, m *raftpb.Message) *raftpb.Message {
 	t.Helper()
 	must(t, n.node.Step(m))
@@ -52,7 +52,7 @@ func TestRaftIgnoresHeartbeatFields(t *testing.T) {
 	}
 }
 
-// The context of a heartbeat counts the reads of the term, and a response also confirms all earlier reads.
+// A heartbeat's context counts the reads in the current term, and a response also confirms all earlier reads.
 func TestRaftNumbersReads(t *testing.T) {
 	n := newLeader(t)
 	const reads = 3
@@ -71,7 +71,7 @@ func TestRaftNumbersReads(t *testing.T) {
 	}
 }
 
-// The early MsgStorageAppendResp does not count toward a commit, and raft accepts the message of markApplied.
+// The early MsgStorageAppendResp does not count toward a commit, and raft accepts the message from markApplied.
 func TestRaftStorageResponses(t *testing.T) {
 	n := newLeader(t)
 	n.hung = true

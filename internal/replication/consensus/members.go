@@ -275,7 +275,7 @@ func (r *Rules) logChange(c membership.TableChange, before, after *membership.Ta
 			err = fmt.Errorf("its peer URL is now %s, not %s", c.Member.PeerURLs[0], r.Config.PeerURL())
 		}
 		task := peerURLTask
-		task.Hint = r.Config.Reword(task.Hint) // the status shows it too, and not only the log
+		task.Hint = r.Config.Reword(task.Hint) // the hint appears in the status as well as in the log
 		task.Report(r.Logger, err)
 	}
 	isNewCluster := before.ClusterLevel == 0

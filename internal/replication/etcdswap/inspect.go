@@ -115,7 +115,7 @@ func listedMembers(tx *bbolt.Tx) (members []membership.Member, err error) {
 		}
 		members = append(members, member)
 
-		// The list can contain removed members whose URLs were reused, so each member is checked alone.
+		// The list can contain removed members whose URLs were reused, so each member is checked separately.
 		alone := membership.Table{ClusterID: 1, Members: []membership.Member{member}}
 		return alone.Check()
 	})

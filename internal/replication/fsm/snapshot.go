@@ -98,7 +98,7 @@ var snapshotTask = logging.Task{
 	Hint:    "free some space",
 }
 
-// RunSnapshotsIn sets StartWriter and StartPurge, so that goroutines of g write and delete the snapshots.
+// RunSnapshotsIn sets StartWriter and StartPurge so that goroutines in g write and delete the snapshots.
 func (f *FSM) RunSnapshotsIn(g *wait.Group) {
 	f.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {
 		g.Go("snapshot writer", func(context.Context) { f.WriteSnapshot(h, state) })

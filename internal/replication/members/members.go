@@ -1,11 +1,11 @@
 // Package members carries out requests to add, remove, update or promote a member, or to transfer leadership.
 //
-// Any member accepts such a request, but only the leader can decide it, because only the leader knows which members are
-// alive and which have caught up. So a Changer sends the request to confChangeC if this member is the leader, and
+// Any member accepts such a request, but only the leader can decide on it, because only the leader knows which members
+// are alive and which have caught up. So a Changer sends the request to confChangeC if this member is the leader, and
 // otherwise forwards it. It retries across elections, and its errors state whether the change may have been made.
 //
-// This file has the retries, and requests.go has one method for each kind of request. Package membership defines the
-// member table and which changes to it are allowed.
+// This file implements the retries, and requests.go has one method for each kind of request. Package membership defines
+// the member table and which changes to it are allowed.
 package members
 
 import (
@@ -28,9 +28,9 @@ import (
 type Node interface {
 	// Table returns the member table as of the last committed change.
 	Table() *membership.Table
-	// CatchUp returns when there is a leader, and this member has applied everything that was committed before the call.
+	// CatchUp waits until there is a leader and this member has applied everything that was committed before the call.
 	CatchUp(ctx context.Context) error
-	// ForwardChange makes the leader call Submit, and returns the result, or errs.CommitTimeout if there is no response.
+	// ForwardChange makes the leader call Submit and returns the result, or errs.CommitTimeout if there is no response.
 	ForwardChange(ctx context.Context, leader uint64, change membership.TableChange) error
 }
 
@@ -44,7 +44,7 @@ type Options struct {
 	Log         *zap.Logger
 }
 
-// Changer changes the members and the leader. Its methods may be called concurrently.
+// Changer changes the membership and transfers leadership. Its methods may be called concurrently.
 type Changer struct{ o Options }
 
 // New returns a Changer.

@@ -79,7 +79,7 @@ var publishTask = logging.Task{
 	Grace:   logging.ElectionGrace,
 }
 
-// Publish puts this member's URLs and feature level into the member table, as soon as there is a leader. It fails only
+// Publish records this member's URLs and feature level in the member table as soon as there is a leader. It fails only
 // if ctx ends first.
 func (c *Changer) Publish(ctx context.Context, self membership.Member) error {
 	limited := logging.RateLimited(c.o.Log)

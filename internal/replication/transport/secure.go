@@ -26,7 +26,7 @@ type PeerClient struct {
 	log      *zap.Logger // if set, failed DNS lookups are logged here
 }
 
-// NewPeerClient returns the client for a member's configuration. id is its identity for peers, or nil without TLS.
+// NewPeerClient returns the client for a member's configuration. id is the member's peer identity, or nil without TLS.
 func NewPeerClient(cfg *config.Config, id *identity.Identity) PeerClient {
 	return PeerClient{Identity: id, Plain: cfg.Insecure, behavior: cfg.Behavior}
 }

@@ -528,7 +528,7 @@ func TestSchemeDecidesWithEtcdSettings(t *testing.T) {
 	}
 }
 
-// Both sides recognize the errors with which crypto/tls reports a missing certificate.
+// Both sides recognize the errors that crypto/tls returns for a missing certificate.
 func TestMissingCertificateIsExplained(t *testing.T) {
 	id := secured(t, secret.New())
 	core, logs := observer.New(zap.ErrorLevel)
@@ -550,7 +550,7 @@ func TestMissingCertificateIsExplained(t *testing.T) {
 	poll.Until(t, "a log message", func() bool { return logs.FilterMessageSnippet("without a certificate").Len() > 0 })
 }
 
-// rafthttp delivers the header of package recovery, both in hellos and in consecutive appends.
+// rafthttp delivers the recovery header both in hellos and in consecutive appends.
 func TestHandshakeSurvivesStreams(t *testing.T) {
 	for stream, typ := range map[string]raftpb.MessageType{"message": recovery.Hello, "msgapp": raftpb.MsgApp} {
 		t.Run(stream, func(t *testing.T) {
@@ -560,7 +560,7 @@ func TestHandshakeSurvivesStreams(t *testing.T) {
 			mux.Handle("/raft/stream/"+stream+"/", a.Handler(nil))
 			server := httptest.NewServer(mux)
 			defer server.Close()
-			defer a.Stop() // ends the stream, for which Close waits
+			defer a.Stop() // ends the stream, which Close waits for
 			a.AddPeer(2, unreachableURL)
 			b.AddPeer(1, []string{server.URL})
 

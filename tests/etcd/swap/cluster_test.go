@@ -140,7 +140,7 @@ func (c *cluster) create(n int) {
 	c.Helper()
 	c.bootstrap(n)
 	for _, m := range c.members {
-		m.saveSnapshot() // makes etcd commit the member list to its database, which is otherwise lost if a test kills it
+		m.saveSnapshot() // makes etcd commit the member list to its database, so killing etcd does not lose the list
 	}
 	if c.firstEtcd != c.etcd {
 		c.restart()
