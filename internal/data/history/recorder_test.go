@@ -106,6 +106,22 @@ func TestRollback(t *testing.T) {
 	}
 }
 
+func TestClonesHaveTheirOwnArchiveAndTimes(t *testing.T) {
+	base := newStore(Limits{Total: 1 << 20, Block: 1 << 20}) // archives every event at once
+	base.archive.last.bases = make([]record.Record, 0, 10)
+	base.timeline.marks = make([]mark, 0, 10)
+	base.put("k", "v")
+	clone := &store{Recorder: base.Clone(), entries: maps.Clone(base.entries), revision: base.revision}
+
+	base.put("base", "")
+	base.SetTime(base.revision, 100)
+	clone.put("clone", "")
+	clone.SetTime(clone.revision, 200)
+	if err := base.check(); err != nil {
+		t.Errorf("the clone has changed the original: %v", err)
+	}
+}
+
 func TestCheckDetectsDamage(t *testing.T) {
 	last := func(s *store) *event { return &s.events[len(s.events)-1] }
 	for name, damage := range map[string]func(*store){
@@ -131,6 +147,7 @@ func TestDigestCoversAllParts(t *testing.T) {
 	seen := map[Digest]string{full(t).Digest(): "nothing"}
 	for name, change := range map[string]func(*store){
 		"history":           func(s *store) { s.remove(s.events[0].revision) },
+		"times":             func(s *store) { s.SetTime(s.revision, 1) },
 		"total limit":       func(s *store) { s.limits.Total++ },
 		"recent limit":      func(s *store) { s.limits.Recent++ },
 		"peak of a block":   func(s *store) { s.archive.last.peakData++ },
