@@ -228,7 +228,7 @@ var mutants = []mutant{
 		name:   "a member with an empty data directory reuses its old ID",
 		file:   "internal/replication/join/join.go",
 		before: "case lostData:",
-		after:  "case false:",
+		after:  "case lostData && false:",
 		test:   "TestJoinerIsRejected",
 	},
 	{
