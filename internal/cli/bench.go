@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/cli/bench"
 )
 
@@ -40,7 +41,7 @@ prints the result so far. The exit code is 0 if any measured request succeeded.`
 	f.StringVar(&o.Op, "op", "put", "put, get, or mixed (90% get and 10% put)")
 	f.IntVar(&o.Clients, "clients", 128, "number of concurrent clients")
 	f.IntVar(&o.Rate, "rate", 0, "total requests per second across all clients (default: as many as possible)")
-	f.DurationVar(&o.Duration, "duration", 10*time.Second, "how long to measure")
+	config.DurationVar(f, &o.Duration, "duration", 10*time.Second, "how long to measure")
 	f.IntVar(&o.Keys, "keys", 10_000, "number of keys")
 	f.StringVar(&o.Prefix, "prefix", "bench/", "prefix of all keys")
 	f.IntVar(&o.ValueSize, "value-size", 128, "`bytes` per value")

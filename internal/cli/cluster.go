@@ -120,7 +120,7 @@ func connectionOptions(c *cobra.Command) *client.Options {
 	f.StringVar(&o.Token, "token", "", "access `token`")
 	f.String("user", "", "`name:password` of an etcd user, to log in at etcd's client URL")
 	f.StringVar(&o.CAFile, "ca", "", "CA certificate `file`, as printed by pontoon ca (also --cacert)")
-	f.DurationVar(&o.Timeout, "timeout", 10*time.Second, "how long to keep trying")
+	config.DurationVar(f, &o.Timeout, "timeout", 10*time.Second, "how long to keep trying")
 	f.StringVar(&o.CertFile, "cert", "", "client certificate `file` (variable: PONTOON_CLIENT_CERT)")
 	f.StringVar(&o.KeyFile, "key", "", "`file` with its private key, if not in the same file (variable: PONTOON_CLIENT_KEY)")
 	acceptCacert(f)

@@ -19,6 +19,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/logging"
 )
 
@@ -52,7 +53,7 @@ func putCommand() *cobra.Command {
   pontoon put app/config < config.json`,
 	}
 	f := c.Flags()
-	f.DurationVar(&o.TTL, "ttl", 0, "delete the key this long after the write")
+	config.DurationVar(f, &o.TTL, "ttl", 0, "delete the key this long after the write")
 	f.BoolVar(&o.IfAbsent, "create", false, "only if the key does not exist")
 	f.Int64Var(&o.IfRevision, "if-revision", 0,
 		"only if the last change of the key was at revision `N`; 0: if it does not exist")

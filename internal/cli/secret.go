@@ -69,7 +69,8 @@ again: it replaces FILE.`,
 		Example: `  pontoon token create kubernetes --write /registry/
   pontoon ca issue kubernetes kubernetes.pem --secret-file cluster.secret`,
 	}
-	ttl := c.Flags().Duration("ttl", 365*24*time.Hour, "how long the certificate is valid")
+	var ttl time.Duration
+	config.DurationVar(c.Flags(), &ttl, "ttl", 365*24*time.Hour, "how long the certificate is valid")
 	cluster := c.Flags().String("cluster-token", config.Default().ClusterToken,
 		"`name` of the cluster, if its members have this flag")
 	secretCommandFor(c, func(secrets []secret.Secret) (string, error) {
@@ -79,7 +80,7 @@ again: it replaces FILE.`,
 		}
 		now := time.Now()
 		args := c.Flags().Args()
-		pair, err := ca.IssueClient(secret.TokenURI(*cluster, args[0]), now, now.Add(*ttl))
+		pair, err := ca.IssueClient(secret.TokenURI(*cluster, args[0]), now, now.Add(ttl))
 		if err != nil {
 			return "", err
 		}
@@ -99,8 +100,8 @@ again: it replaces FILE.`,
 			return usage(c)
 		case strings.HasSuffix(args[0], ".pem"):
 			return fmt.Errorf("%q is not the name of a token; give the name first, and then the file", args[0])
-		case *ttl <= 0 || *ttl > maxClientLifetime:
-			return fmt.Errorf("--ttl must be between 0 and %v, not %v", maxClientLifetime, *ttl)
+		case ttl <= 0 || ttl > maxClientLifetime:
+			return fmt.Errorf("--ttl must be between 0 and %v, not %v", maxClientLifetime, ttl)
 		}
 		return kv.CheckTokenName(args[0])
 	}

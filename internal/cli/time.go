@@ -4,9 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"strconv"
 	"strings"
 	"time"
+
+	"pontoon/internal/base/config"
 
 	"github.com/spf13/cobra"
 )
@@ -41,7 +42,7 @@ func parseTime(s string, now time.Time) (time.Time, error) {
 	if s == "yesterday" {
 		s = "1d"
 	}
-	if age, ok := parseAge(strings.TrimSuffix(s, " ago")); ok {
+	if age, err := config.ParseDuration(strings.TrimSuffix(s, " ago")); err == nil && age > 0 {
 		return now.Add(-age), nil
 	}
 
@@ -53,19 +54,6 @@ func parseTime(s string, now time.Time) (time.Time, error) {
 		return t, fmt.Errorf("that is in the future: it is now %s; check the time zone", now.Format(time.RFC3339))
 	}
 	return t, nil
-}
-
-// parseAge parses a positive duration, which may start with a number of days.
-func parseAge(s string) (age time.Duration, ok bool) {
-	if number, rest, hasDays := strings.Cut(s, "d"); hasDays {
-		days, err := strconv.ParseUint(number, 10, 16)
-		if err != nil {
-			return 0, false
-		}
-		s = fmt.Sprintf("%dh%s", 24*days, rest)
-	}
-	age, err := time.ParseDuration(s)
-	return age, err == nil && age > 0
 }
 
 // parseDayAndTime parses a day, a time of day, or both.

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
+	"pontoon/internal/base/config"
 )
 
 func tokenCreateCommand() *cobra.Command {
@@ -28,8 +29,8 @@ func tokenCreateCommand() *cobra.Command {
 	f.StringArrayVar(&write, "write", nil, "allow reading and writing keys that start with `P`; can be repeated")
 	f.BoolVar(&t.Cluster, "cluster", false, "allow changing members and leadership")
 	f.BoolVar(&t.Tokens, "tokens", false, "allow creating and deleting tokens with at most its own rights")
-	f.DurationVar(&ttl, "ttl", 0, "let the token expire after this time")
-	f.Int64Var(&t.MaxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes")
+	config.DurationVar(f, &ttl, "ttl", 0, "let the token expire after this time")
+	config.SizeVar(f, &t.MaxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes")
 	f.Int64Var(&t.MaxKeys, "max-keys", 0, "limit the number of these keys")
 	return clusterCommand(c, 1, 1, func(c *call) error {
 		t.Name = c.args[0]
@@ -107,12 +108,12 @@ func tokenUpdateCommand() *cobra.Command {
 
 The new secret is printed. With --overlap, the former one remains valid for this time, so that you
 can replace it everywhere. Leases and locks are kept.`,
-		Example: "  pontoon token update web --new-secret --overlap 24h\n  pontoon token update web --max-bytes 1000000000",
+		Example: "  pontoon token update web --new-secret --overlap 24h\n  pontoon token update web --max-bytes 1GiB",
 	}
 	f := c.Flags()
 	f.BoolVar(&u.NewSecret, "new-secret", false, "replace the secret, and print the new one")
-	f.DurationVar(&overlap, "overlap", 0, "how long the former secret remains valid")
-	f.Int64Var(&maxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes; 0: no limit")
+	config.DurationVar(f, &overlap, "overlap", 0, "how long the former secret remains valid")
+	config.SizeVar(f, &maxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes; 0: no limit")
 	f.Int64Var(&maxKeys, "max-keys", 0, "limit the number of these keys; 0: no limit")
 	return clusterCommand(c, 1, 1, func(c *call) error {
 		if overlap != 0 {

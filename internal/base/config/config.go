@@ -239,8 +239,8 @@ func (c *Config) clusterFlags(fs *pflag.FlagSet) {
 		"start a new cluster with the data in a snapshot of etcd; all members need the same `file`")
 	fs.Var(decimal[int]{&c.BumpRevision}, "bump-revision",
 		"`n` revisions to skip after --initial-data, so that clients that have seen later ones continue to work")
-	fs.DurationVar(&c.JoinTimeout, "join-timeout", c.JoinTimeout, "how long --join waits to be accepted")
-	fs.DurationVar(&c.TickInterval, "heartbeat", c.TickInterval, "time between a leader's heartbeats")
+	DurationVar(fs, &c.JoinTimeout, "join-timeout", c.JoinTimeout, "how long --join waits to be accepted")
+	DurationVar(fs, &c.TickInterval, "heartbeat", c.TickInterval, "time between a leader's heartbeats")
 	fs.Var(decimal[int]{&c.LeaderPriority}, "leader-priority",
 		"`number` from 0 to 100: the healthy voter with the highest priority becomes leader")
 	fs.Var(decimal[int]{&c.ElectionTicks}, "election-ticks",
@@ -283,14 +283,14 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every, or off "+
 			"(default backups in --data-dir)")
 	fs.StringSliceVar(&c.BackupRecipients, "backup-recipient", nil, "encrypt backups for a public `key` from age-keygen")
-	fs.DurationVar(&c.BackupEvery, "backup-every", c.BackupEvery, "time between backups")
+	DurationVar(fs, &c.BackupEvery, "backup-every", c.BackupEvery, "time between backups")
 	fs.Var(decimal[int]{&c.BackupKeep}, "backup-keep",
 		"`n` newest backups of this member to keep, in addition to the first one of each of the last seven days")
 }
 
 func (c *Config) limitFlags(fs *pflag.FlagSet) {
-	fs.DurationVar(&c.DefaultTimeout, "request-timeout", c.DefaultTimeout, "default request timeout")
-	fs.DurationVar(&c.MaxTimeout, "max-request-timeout", c.MaxTimeout, "longest timeout that a request may set")
+	DurationVar(fs, &c.DefaultTimeout, "request-timeout", c.DefaultTimeout, "default request timeout")
+	DurationVar(fs, &c.MaxTimeout, "max-request-timeout", c.MaxTimeout, "longest timeout that a request may set")
 	fs.Var((*byteSize)(&c.MaxValueBytes), "max-value-bytes", "maximum `size` of a value; larger ones get 413")
 	fs.Var(decimal[int]{&c.MaxInFlight}, "max-in-flight",
 		"`n` client requests that may wait at the same time; more get 429")

@@ -81,7 +81,7 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		case f.Value.Type() == "bool":
 			cause = errors.New("must be true or false")
 		case f.Value.Type() == "duration":
-			cause = errors.New("must be a duration such as 100ms or 5s")
+			cause = errors.New("must be a duration such as 100ms, 5s or 30d")
 		case isNumberErr:
 			cause = numberErr.Err // omits the name of the strconv function
 		}

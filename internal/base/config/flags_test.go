@@ -33,7 +33,7 @@ func TestParseFlags(t *testing.T) {
 		"--id":                     "flag needs an argument: --id",
 		"--id x":                   `invalid value "x" for --id: invalid syntax`,
 		"--join=yes":               `invalid value "yes" for --join: must be true or false`,
-		"--heartbeat 1":            `invalid value "1" for --heartbeat: must be a duration such as 100ms or 5s`,
+		"--heartbeat 1":            `invalid value "1" for --heartbeat: must be a duration such as 100ms, 5s or 30d`,
 		"x":                        `unexpected argument "x": only flags are allowed`,
 		"--join true --data-dir x": `unexpected argument "true" after "--join": quote values that contain spaces, ` +
 			"and pass no value to a boolean flag",
@@ -65,7 +65,7 @@ func TestSetFromVariable(t *testing.T) {
 	if fs.Lookup("id").Value.String() != "2" || fs.Lookup("data-dir").Value.String() != "d" {
 		t.Errorf("got %s", fs.FlagUsages())
 	}
-	want := `PONTOON_HEARTBEAT: invalid value "1" for --heartbeat: must be a duration such as 100ms or 5s`
+	want := `PONTOON_HEARTBEAT: invalid value "1" for --heartbeat: must be a duration such as 100ms, 5s or 30d`
 	if err := SetFromVariable(fs, "heartbeat", "1"); err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}

@@ -6,8 +6,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 
+	"github.com/spf13/pflag"
 	"go.uber.org/zap/zapcore"
 )
 
@@ -40,6 +42,52 @@ func (d decimal[T]) Set(s string) error {
 	}
 	*d.to = T(n)
 	return nil
+}
+
+// DurationVar is like fs.DurationVar, but the flag has the syntax of ParseDuration.
+func DurationVar(fs *pflag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
+	*p = value
+	flag := fs.VarPF((*duration)(p), name, "", usage)
+	if value == 0 {
+		flag.DefValue = "0" // the help omits this default, but not "0s"
+	}
+}
+
+// ParseDuration is like time.ParseDuration, but s may start with a whole number of days, as in 30d or 1d12h.
+func ParseDuration(s string) (time.Duration, error) {
+	if number, rest, hasDays := strings.Cut(s, "d"); hasDays {
+		days, err := strconv.ParseUint(number, 10, 32)
+		if err != nil {
+			return 0, fmt.Errorf("invalid number of days in %q", s)
+		}
+		s = fmt.Sprintf("%dh%s", 24*days, rest)
+	}
+	return time.ParseDuration(s)
+}
+
+// duration is the value of a flag from DurationVar.
+type duration time.Duration
+
+func (d *duration) String() string {
+	const day = duration(24 * time.Hour)
+	if *d > 0 && *d%day == 0 {
+		return fmt.Sprintf("%dd", *d/day)
+	}
+	return time.Duration(*d).String()
+}
+
+func (*duration) Type() string { return "duration" }
+
+func (d *duration) Set(s string) error {
+	parsed, err := ParseDuration(s)
+	*d = duration(parsed)
+	return err
+}
+
+// SizeVar is like fs.Int64Var, for a number of bytes with an optional suffix KiB, MiB or GiB.
+func SizeVar(fs *pflag.FlagSet, p *int64, name string, value int64, usage string) {
+	*p = value
+	fs.Var((*byteSize)(p), name, usage)
 }
 
 // byteSize is a flag value: a number of bytes, with an optional suffix KiB, MiB or GiB.
