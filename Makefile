@@ -57,9 +57,9 @@ sweep: ## damage every bit of a member's files, and start from what a power loss
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
 	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
-sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/contributing/simulation.md
+sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/contributing/verification.md
 	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/recovery
-	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/contributing/simulation.md
+	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/contributing/verification.md
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost
 	go test -v -timeout 20m -tags long -run '^(TestOverload|TestDescriptors)$$' ./tests/stress -overload.full

@@ -22,7 +22,7 @@ import (
 
 // By default, Go lets the heap double between two garbage collections, so a store of 200 MB would use 400 MB. Here, the
 // heap grows by shareSmall of its size, up to maxSmallGrowth, or by shareServing of its size if that is more. See
-// docs/decisions/runtime.md for the rationale.
+// docs/decisions/optimizations.md for the rationale.
 const (
 	maxSmallGrowth = 40 << 20 // bytes
 	shareSmall     = 0.75

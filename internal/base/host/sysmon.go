@@ -22,4 +22,4 @@ package host
 // would block everything, so ReduceWakeups uses at least two, or does nothing if GOMAXPROCS is 1. If the environment
 // variable PONTOON_TIMER_SLACK is set, ReduceWakeups does not execute the program again, which helps debuggers.
 //
-// See docs/decisions/runtime.md for the rationale.
+// See docs/decisions/optimizations.md for the rationale.

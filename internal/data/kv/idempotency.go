@@ -22,7 +22,7 @@ const (
 // for a new result, so that one burst of commands does not use up the space for the next burst.
 var MinRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.Second}
 
-// storedResult is the result of an idempotent command. See docs/decisions/retries.md for the
+// storedResult is the result of an idempotent command. See docs/decisions/state.md for the
 // rationale.
 type storedResult struct {
 	id       IdempotencyKey
