@@ -327,7 +327,7 @@ func checkDocBody(t *testing.T, d *openapitest.Document, what, media string, sch
 	}
 }
 
-func TestRecipes(t *testing.T)  { runPage(t, "docs/recipes.md", 20) }
+func TestRecipes(t *testing.T)  { runPage(t, "docs/recipes.md", 15) }
 func TestUndoPage(t *testing.T) { runPage(t, "docs/undo.md", 7) }
 
 // runPage runs the shell commands of a page in one shell, with a cluster of three members.

@@ -205,7 +205,7 @@ func procfile(t *testing.T) map[string][]string {
 
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
-	"(?:docker|kubectl) .*$|^(?:curl|etcdctl|consul|helm|redis-cli|systemctl|useradd) .*$|" +
+	"(?:docker|kubectl) .*$|^(?:curl|etcdctl|consul|cosign|helm|sha256sum|systemctl|useradd) .*$|" +
 	"`(?:etcdctl|etcdutl|consul|helm|systemctl|--set|--wait)[^`]*`")
 
 // TestReadmeNames checks that the flags and environment variables in the documents exist, and that their defaults are
@@ -213,7 +213,7 @@ var otherPrograms = regexp.MustCompile("(?m)" +
 func TestReadmeNames(t *testing.T) {
 	t.Parallel()
 	text := harness.ReadFile(t, "../../README.md")
-	for _, page := range []string{"guarantees", "helm", "migration", "operations", "runbook", "systemd", "tutorial"} {
+	for _, page := range []string{"guarantees", "helm", "operations", "runbook", "systemd", "tutorial"} {
 		text += harness.ReadFile(t, "../../docs/"+page+".md")
 	}
 	flags := harness.FlagsOf(t)
