@@ -44,7 +44,8 @@ type Options struct {
 	Timeout time.Duration
 
 	// OnRetry, if set, is called when a call has taken longer than a second, and all endpoints have
-	// failed and will be tried again. It gets the latest error.
+	// failed and will be tried again. It gets the latest error. [Client.Register] also calls it
+	// after each failed attempt.
 	OnRetry func(error)
 }
 

@@ -23,6 +23,9 @@ type Lease struct {
 	stopped chan struct{} // closed when the lease is no longer renewed
 }
 
+// defaultTTL is the default for locks and registrations.
+const defaultTTL = 10 * time.Second
+
 var errReleased = errors.New("the lease was released")
 
 // Lease creates a lease. It is renewed until ctx ends, so ctx must not be limited to this call.

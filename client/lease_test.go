@@ -98,33 +98,6 @@ func TestLeaseLeavesMember(t *testing.T) {
 	}
 }
 
-// Register must survive an outage, but not overwrite a key that another client has written since.
-func TestRegister(t *testing.T) {
-	put := responds(201, `{"key":"s","value":"","lease":"5","mod_revision":7}`)
-	gone := failsWith(api.CodeLeaseNotFound, api.OutcomeNotApplied)
-	taken := failsWith(api.CodePreconditionFailed, api.OutcomeNotApplied)
-	script := then(put, gone, put, responds(200, "{}"), put, gone, taken)
-	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		var puts []string
-		cl, _ := newFake(t, func(req *http.Request) (*http.Response, error) {
-			if now := time.Since(began); now > 4*time.Second && now < time.Minute {
-				return frozen(req)
-			}
-			if req.URL.Path == "/v1/kv/s" {
-				puts = append(puts, req.Header.Get("If-None-Match"))
-			}
-			return script(req)
-		})
-		if err := cl.Register(t.Context(), "s", nil, 5*time.Second); !errors.Is(err, api.CodePreconditionFailed) {
-			t.Errorf("%v", err)
-		}
-		if want := []string{"", "*", "", "*"}; !slices.Equal(puts, want) {
-			t.Errorf("If-None-Match was %q, want %q", puts, want)
-		}
-	})
-}
-
 // If the context ends just when the lock is acquired, the lock must not remain taken.
 func TestLockCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -47,7 +47,7 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 	if o == nil {
 		o = &LockOptions{}
 	}
-	write := WriteOptions{IfAbsent: true, TTL: cmp.Or(o.TTL, 10*time.Second)}
+	write := WriteOptions{IfAbsent: true, TTL: cmp.Or(o.TTL, defaultTTL)}
 	for waits := false; ; waits = true {
 		lease, revision, err := c.putWithLease(ctx, key, o.Value, &write)
 		if err == nil {
@@ -67,7 +67,7 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 		taken, _ := errors.AsType[*Error](err)
 		if errors.Is(err, api.CodePreconditionFailed) && !o.Try {
 			err = c.waitForDelete(ctx, key, taken.CurrentRevision)
-		} else if waits && ctx.Err() == nil && isTemporary(err) {
+		} else if waits && ctx.Err() == nil && IsTemporary(err) {
 			err = nil
 		}
 		if err != nil {
@@ -101,7 +101,7 @@ func (l *Lock) waitForEtcd(try bool) error {
 	for strings.HasSuffix(l.Key, "/") {
 		list, err := l.c.List(l.ctx, Range{Prefix: l.Key}, &ListOptions{KeysOnly: true})
 		if err != nil {
-			if l.ctx.Err() == nil && isTemporary(err) {
+			if l.ctx.Err() == nil && IsTemporary(err) {
 				continue
 			}
 			return err
@@ -179,7 +179,7 @@ func (l *Lock) Write(ctx context.Context, ops ...Op) error {
 func (c *Client) Elect(ctx context.Context, key string, o *LockOptions, lead func(context.Context, *Lock) error) error {
 	for led := false; ; led = true {
 		lock, err := c.Lock(ctx, key, o)
-		if led && ctx.Err() == nil && isTemporary(err) {
+		if led && ctx.Err() == nil && IsTemporary(err) {
 			continue
 		}
 		if err != nil {

@@ -44,7 +44,7 @@ func Example_discovery() {
 		case len(addresses) > 0:
 			fmt.Println(addresses)
 			stop()
-			<-ended // with an error if the response has not arrived yet
+			<-ended
 		case life.Err() != nil:
 			fmt.Println("nobody")
 			leave()

@@ -114,7 +114,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		var stopErr error
 		e, _ := errors.AsType[*Error](err)
 		again := r.shouldRetry(e, attempts < len(c.endpoints))
-		if again || isTemporary(err) { // even if this request cannot be retried, the next one avoids the member
+		if again || IsTemporary(err) { // even if this request cannot be retried, the next one avoids the member
 			c.switchEndpoint(r.endpoint)
 		}
 		if again {
@@ -185,11 +185,12 @@ func (r *request) shouldRetry(e *Error, others bool) bool {
 	case e.Status == http.StatusInternalServerError, e.Title == certificateRejected:
 		return others
 	}
-	return isTemporary(e)
+	return IsTemporary(e)
 }
 
-// isTemporary reports whether a retry may succeed without any other action.
-func isTemporary(err error) bool {
+// IsTemporary reports whether err means that the cluster is unreachable, unavailable or overloaded, so that a retry
+// may succeed without any other action.
+func IsTemporary(err error) bool {
 	e, _ := errors.AsType[*Error](err)
 	if e == nil {
 		return false
@@ -271,7 +272,7 @@ func (r *request) attemptTimeout(left time.Duration) time.Duration {
 // findAvailableMember makes the next request go to a member that has just served a read. It is for
 // requests that cannot quickly move on to another member.
 func (c *Client) findAvailableMember(ctx context.Context) error {
-	if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); isTemporary(err) {
+	if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); IsTemporary(err) {
 		return err
 	}
 	return nil // any other error, such as a missing right, does not apply to the next request

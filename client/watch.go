@@ -72,7 +72,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 			case errors.Is(err, api.CodeRevisionCompacted) && (o.Initial || o.AllowGaps):
 				w.missing = max(w.missing, w.from)
 				w.from = 0
-			case ctx.Err() == nil && w.connected && isTemporary(err):
+			case ctx.Err() == nil && w.connected && IsTemporary(err):
 			default:
 				yield(api.Change{}, err)
 				return
@@ -93,7 +93,7 @@ func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, err
 			if err == nil && change.Revision <= list.Revision {
 				continue // the latest list already contains this change
 			}
-			for read := err == nil; read; read = ctx.Err() == nil && isTemporary(err) {
+			for read := err == nil; read; read = ctx.Err() == nil && IsTemporary(err) {
 				list, err = c.List(ctx, keys, nil)
 			}
 			if !yield(list, err) {
