@@ -1,4 +1,4 @@
-// Reads, writes, watches and locks keys in Pontoon, using only Node.js 18 or later.
+// Reads, writes, watches, registers and locks keys in Pontoon, using only Node.js 18 or later.
 //
 //   node pontoon.mjs get KEY                  print the value of KEY
 //   node pontoon.mjs put KEY VALUE            set the value of KEY
@@ -11,28 +11,30 @@
 // PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
 import { spawn, spawnSync } from "node:child_process"
 import { randomUUID } from "node:crypto"
-import { readFileSync } from "node:fs"
+import { existsSync, readFileSync, realpathSync } from "node:fs"
 import http from "node:http"
 import https from "node:https"
 import { constants, hostname } from "node:os"
 import { setTimeout as sleep } from "node:timers/promises"
+import { fileURLToPath } from "node:url"
 
 const { PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN } = process.env
 const ca = PONTOON_CA && readFileSync(PONTOON_CA)
 const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")
   .map(member => member.replace(/\/$/, ""))
   .map(member => member.includes("://") ? member : `http${ca ? "s" : ""}://${member}`)
-const TTL = 10_000 // milliseconds until a lock is released if its holder dies
+const TTL = 10_000 // milliseconds until a lock or a registration expires if its process dies
 const RETRY_STATUSES = [429, 500, 502, 503, 504]
 
 // send sends a request to the first member, and returns the response. If the member fails, send moves it to the end of
 // the list. The timeout applies to each pause. (fetch has no such timeout, and no option for the CA certificate.)
-async function send(method, path, { headers, body, timeout = 2000 } = {}) {
+async function send(method, path, { headers, body, signal, timeout = 2000 } = {}) {
   const member = members[0]
   if (PONTOON_TOKEN) headers = { ...headers, Authorization: `Bearer ${PONTOON_TOKEN}` }
   try {
     return await new Promise((resolve, reject) => {
-      const request = (member.startsWith("https:") ? https : http).request(member + path, { method, headers, ca, timeout })
+      const protocol = member.startsWith("https:") ? https : http
+      const request = protocol.request(member + path, { method, headers, ca, signal, timeout })
       request.on("timeout", () => request.destroy(new Error("no response")))
       request.on("error", reject)
       request.on("response", response => {
@@ -49,20 +51,26 @@ async function send(method, path, { headers, body, timeout = 2000 } = {}) {
 
 const read = async response => Buffer.concat(await response.toArray())
 
-class Rejected extends Error {}
+class Rejected extends Error {
+  constructor(message, status) {
+    super(String(message).trim())
+    this.status = status
+  }
+}
 
 // call retries a request until a member responds. A write takes effect only once, because all attempts have the same
 // Idempotency-Key.
 async function call(method, path, { accept = [], headers, ...options } = {}) {
-  if (method !== "GET") headers = { ...headers, "Idempotency-Key": randomUUID() }
+  const safeToRepeat = method === "GET" || path.startsWith("/v1/leases/")
+  if (!safeToRepeat) headers = { ...headers, "Idempotency-Key": randomUUID() }
   for (const start = performance.now(); ; await sleep(100)) {
     try {
       const response = await send(method, path, { headers, ...options })
       const body = await read(response), status = response.statusCode
-      if (status >= 300 && !accept.includes(status)) throw new Rejected(`${method} ${path}: ${body}`)
+      if (status >= 300 && !accept.includes(status)) throw new Rejected(`${method} ${path}: ${body}`, status)
       return { status, headers: response.headers, body }
     } catch (error) {
-      if (error instanceof Rejected || performance.now() - start > TTL) throw error
+      if (error instanceof Rejected || options.signal?.aborted || performance.now() - start > TTL) throw error
     }
   }
 }
@@ -135,6 +143,63 @@ export async function* watch(prefix) {
     }
     if (member === members[0]) members.push(members.shift()) // it ended the watch or is not responding
   }
+}
+
+// register keeps a key in the store while work runs, so that others can find this process. work starts at once and is
+// never interrupted. Problems are reported on standard error.
+export async function register(key, text, work) {
+  const stop = new AbortController()
+  const requests = new AbortController()
+  const ended = keepRegistered(key, Buffer.from(text), stop.signal, requests.signal)
+  try {
+    return await work()
+  } finally {
+    stop.abort()
+    const timer = setTimeout(() => requests.abort(), 2000) // if the key cannot be deleted in this time, it expires
+    await ended
+    clearTimeout(timer)
+  }
+}
+
+// keepRegistered renews a registration until stop is aborted, and then deletes the key. It returns early after a
+// permanent error. signal aborts its requests.
+async function keepRegistered(key, value, stop, signal) {
+  const pause = ms => sleep(ms, undefined, { signal: stop }).catch(() => {})
+  let lease
+  let nextWarning = 0
+  while (!stop.aborted) {
+    try {
+      lease = await renewRegistration(key, value, lease, signal)
+      await pause(TTL / 3)
+    } catch (error) {
+      if (stop.aborted) break
+      if (!isTemporary(error)) return console.error(`stopped registering ${key}: ${error.message}`)
+      if (performance.now() >= nextWarning) {
+        console.error(`could not register ${key}; retrying: ${error.message}`)
+        nextWarning = performance.now() + 60_000
+      }
+      await pause(1000)
+    }
+  }
+  if (lease) await call("DELETE", lease, { signal }).catch(() => {})
+}
+
+// isTemporary reports whether the cause of an error is an outage, a conflict or a full store.
+const isTemporary = error => !(error instanceof Rejected) || [409, 412, 507].includes(error.status)
+
+// renewRegistration renews a lease, or writes the key if there is none. It returns the path of the key's lease.
+async function renewRegistration(key, value, lease, signal) {
+  let headers
+  if (lease) {
+    const renewal = await call("PUT", lease, { accept: [404], signal })
+    if (renewal.status === 200) return lease
+    const current = await call("GET", pathOf(key), { accept: [404], signal })
+    const exists = current.status === 200
+    if (exists && !current.body.equals(value)) throw new Rejected("another client has overwritten the key")
+    headers = exists ? { "If-Match": current.headers.etag } : { "If-None-Match": "*" }
+  }
+  const written = await call("PUT", `${pathOf(key)}?ttl=${TTL}ms`, { headers, body: value, signal })
+  return "/v1/leases/" + written.headers["kv-lease"]
 }
 
 // lock waits for a lock, and holds it while work runs. work(fence, lost) must stop when the signal lost is aborted,
@@ -217,12 +282,15 @@ async function main(command, ...args) {
   }
 }
 
-process.stdout.on("error", error => {
-  if (error.code !== "EPIPE") throw error
-  process.exit(128 + constants.signals.SIGPIPE) // the reader of the output has exited
-})
-
-main(...process.argv.slice(2)).catch(error => {
-  console.error(error.message)
-  process.exitCode = 1
-})
+const script = process.argv[1] ?? ""
+const isImported = !existsSync(script) || realpathSync(script) !== fileURLToPath(import.meta.url)
+if (!isImported) {
+  process.stdout.on("error", error => {
+    if (error.code !== "EPIPE") throw error
+    process.exit(128 + constants.signals.SIGPIPE) // the reader of the output has exited
+  })
+  main(...process.argv.slice(2)).catch(error => {
+    console.error(error.message)
+    process.exitCode = 1
+  })
+}

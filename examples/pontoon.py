@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reads, writes, watches and locks keys in Pontoon, using only Python's standard library.
+"""Reads, writes, watches, registers and locks keys in Pontoon, using only Python's standard library.
 
     pontoon.py get KEY                  print the value of KEY
     pontoon.py put KEY VALUE            set the value of KEY
@@ -11,6 +11,7 @@
 Copy the parts that you need. PONTOON_ENDPOINTS has the client ports of the members. If they use TLS, set
 PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
 """
+import collections
 import contextlib
 import http.client
 import json
@@ -29,14 +30,22 @@ from urllib.parse import quote
 CA, TOKEN = os.environ.get("PONTOON_CA"), os.environ.get("PONTOON_TOKEN")
 ENDPOINTS = os.environ.get("PONTOON_ENDPOINTS") or "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380"
 SCHEME = "https://" if CA else "http://"
-MEMBERS = [("" if "://" in member else SCHEME) + member.rstrip("/") for member in ENDPOINTS.split(",")]
+MEMBERS = collections.deque(("" if "://" in member else SCHEME) + member.rstrip("/") for member in ENDPOINTS.split(","))
 HTTP = urllib.request.build_opener(
     urllib.request.ProxyHandler({}),  # ignore HTTP_PROXY
     urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=CA)),
 )
-TTL = 10  # seconds until a lock is released if its holder dies
+TTL = 10  # seconds until a lock or a registration expires if its process dies
 RETRY_STATUSES = 429, 500, 502, 503, 504
 NO_RESPONSE = OSError, http.client.HTTPException
+
+
+class Rejected(RuntimeError):
+    """An error response, with its HTTP status."""
+
+    def __init__(self, message, status):
+        super().__init__(message)
+        self.status = status
 
 
 def send(method, path, body=None, timeout=2, **headers):
@@ -53,7 +62,7 @@ def send(method, path, body=None, timeout=2, **headers):
         failure = response
     except NO_RESPONSE as e:
         failure = e
-    MEMBERS.append(MEMBERS.pop(0))
+    MEMBERS.rotate(-1)
     raise ConnectionError(f"{method} {path}: {MEMBERS[-1]}: {failure}")
 
 
@@ -63,14 +72,14 @@ def call(method, path, body=None, accept=(), **headers):
     A write takes effect only once, because all attempts have the same Idempotency-Key.
     """
     deadline = time.monotonic() + TTL
-    if method != "GET":
+    if method != "GET" and not path.startswith("/v1/leases/"):  # renewals and releases are safe to repeat
         headers["Idempotency_Key"] = uuid.uuid4().hex
     while True:
         try:
             with send(method, path, body, **headers) as response:
                 body = response.read()
                 if response.status >= 300 and response.status not in accept:
-                    raise RuntimeError(f"{method} {path}: {body.decode()}")
+                    raise Rejected(f"{method} {path}: {body.decode().strip()}", response.status)
                 return response.status, response.headers, body
         except NO_RESPONSE:
             if time.monotonic() > deadline:
@@ -143,12 +152,71 @@ def watch(prefix):
                 if "events" in change or "initial" in change:
                     yield change
         if MEMBERS[0] == member:  # it ended the watch or is not responding
-            MEMBERS.append(MEMBERS.pop(0))
+            MEMBERS.rotate(-1)
         time.sleep(0.1)
 
 
+@contextlib.contextmanager
+def register(key, text):
+    """Keeps a key in the store during a `with` block, so that others can find this process.
+
+    The block starts at once and is never interrupted. Problems are reported on standard error.
+    """
+    stop = threading.Event()
+    thread = threading.Thread(target=keep_registered, args=(key, text.encode(), stop), daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join(2)  # if the key cannot be deleted in this time, it expires
+
+
+def keep_registered(key, value, stop):
+    """Renews a registration until stop is set, and then deletes the key. Returns early after a permanent error."""
+    lease = None
+    next_warning = time.monotonic()
+    while not stop.is_set():
+        try:
+            lease = renew_registration(key, value, lease)
+            stop.wait(TTL / 3)
+        except Exception as error:
+            if not is_temporary(error):
+                print(f"stopped registering {key}: {error}", file=sys.stderr)
+                return
+            if time.monotonic() >= next_warning:
+                print(f"could not register {key}; retrying: {error}", file=sys.stderr)
+                next_warning = time.monotonic() + 60
+            stop.wait(1)
+    if lease:
+        with contextlib.suppress(Rejected, *NO_RESPONSE):
+            call("DELETE", lease)
+
+
+def is_temporary(error):
+    """Returns whether the cause of an error is an outage, a conflict or a full store."""
+    if isinstance(error, Rejected):
+        return error.status in (409, 412, 507)
+    return isinstance(error, NO_RESPONSE)
+
+
+def renew_registration(key, value, lease):
+    """Renews a lease, or writes the key if there is none. Returns the path of the key's lease."""
+    unchanged = {}
+    if lease:
+        status, _, _ = call("PUT", lease, accept=[404])
+        if status == 200:
+            return lease
+        status, headers, current = call("GET", path_of(key), accept=[404])
+        if status == 200 and current != value:
+            raise RuntimeError("another client has overwritten the key")
+        unchanged = {"If_Match": headers["ETag"]} if status == 200 else {"If_None_Match": "*"}
+    _, headers, _ = call("PUT", f"{path_of(key)}?ttl={TTL}s", value, **unchanged)
+    return "/v1/leases/" + headers["Kv-Lease"]
+
+
 class Lease:
-    """Keeps a key in the store during a `with` block. If this process dies, the key is deleted after the TTL."""
+    """Holds a lock during a `with` block. An outage can end it, so check held(). For other keys, use register."""
 
     def __init__(self, key, value, **conditions):
         sent = time.monotonic()
