@@ -41,8 +41,8 @@ func TestCommand(t *testing.T) {
 		"nix":                             "nix",
 		"get --token a k":                 "get --token a k",
 		"--endpoints a:1,b:1 -json get k": "get --endpoints a:1,b:1 -json k",
-		"-secret-file f lock a --try -- sh --token b": "lock -secret-file f a --try -- sh --token b",
-		"--timeout=1s members add --id 4 http://a:1":  "members --timeout=1s add --id 4 http://a:1",
+		"-secret-file f lock a --json -- sh --token b": "lock -secret-file f a --json -- sh --token b",
+		"--timeout=1s members add --id 4 http://a:1":   "members --timeout=1s add --id 4 http://a:1",
 	} {
 		if got := strings.Join(Command(strings.Fields(args)), " "); got != want {
 			t.Errorf("%q is %q, want %q", args, got, want)

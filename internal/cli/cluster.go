@@ -9,12 +9,12 @@ import (
 	"os"
 	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"golang.org/x/time/rate"
 
 	"pontoon/api"
 	"pontoon/client"
@@ -32,7 +32,7 @@ type call struct {
 
 	connectionArgs []string       // see commandLine
 	answers        *bufio.Scanner // of standard input; nil until the first question
-	retryNotice    sync.Once
+	retryNotice    rate.Sometimes
 }
 
 // newCall adds the flag --json to c.
@@ -66,7 +66,10 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 		if err := x.connect(); err != nil {
 			return errors.New(strings.TrimPrefix(err.Error(), "pontoon client: "))
 		}
-		if err := x.logIn(); err != nil {
+		if c.Name() == "register" || c.Name() == "watch" { // they log in with keepTrying
+			return explain(run(x), context.Cause(c.Context()))
+		}
+		if err := x.logIn(c.Context()); err != nil {
 			if c.Name() == "status" { // a login needs a majority, so its failure may be the verdict
 				err = x.showUnreachable(err)
 			}
@@ -86,14 +89,18 @@ func (c *call) connect() (err error) {
 	if err := checkDurations(c.Command); err != nil {
 		return err
 	}
+	if user := c.Flag("user").Value.String(); user != "" && !strings.Contains(user, ":") {
+		return errors.New("--user must have the form NAME:PASSWORD; set PONTOON_USER to hide it from other users")
+	}
 	certificateFromEnvironment(c.options)
 	if len(c.options.Endpoints) == 0 && onlyListener(etcdEndpoint, client.DefaultEndpoints()) {
 		c.PrintErrln("pontoon: using etcd's default address", etcdEndpoint, "(see --endpoints)")
 		c.options.Endpoints = []string{etcdEndpoint}
 	}
 
+	c.retryNotice.Interval = time.Minute
 	c.options.OnRetry = func(err error) {
-		c.retryNotice.Do(func() { fmt.Fprintf(c.ErrOrStderr(), "pontoon: %v; trying again\n", err) })
+		c.retryNotice.Do(func() { c.warn("%v; trying again", err) })
 	}
 	c.Client, err = client.New(*c.options)
 	return err
@@ -148,7 +155,7 @@ func fromEnvironment(c *cobra.Command, flags ...string) error {
 // missing.
 func checkDurations(c *cobra.Command) (err error) {
 	c.Flags().Visit(func(f *pflag.Flag) {
-		if f.Value.Type() != "duration" {
+		if f.Value.Type() != "duration" || f.Name == "wait" && c.Name() == "lock" { // lock accepts --wait 0
 			return
 		}
 		if value := f.Value.String(); value == "0s" || value[0] == '-' {
@@ -250,6 +257,11 @@ func (c *call) print(v any, text string) error {
 	}
 	_, err = fmt.Fprint(c.OutOrStdout(), text)
 	return err
+}
+
+// warn prints one line to standard error.
+func (c *call) warn(format string, args ...any) {
+	c.PrintErrln("pontoon:", strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", "; "))
 }
 
 // report is like print, for a command whose work is done: it succeeds even if the output pipe is closed.

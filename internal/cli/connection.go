@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -64,23 +65,39 @@ func listens(addr string) bool {
 }
 
 // logIn replaces c.Client with one that has the token of --user, if that flag is set.
-func (c *call) logIn() error {
+func (c *call) logIn(ctx context.Context) error {
 	credentials := c.Flag("user").Value.String()
 	if credentials == "" {
 		return nil
 	}
-	user, password, hasPassword := strings.Cut(credentials, ":")
-	if !hasPassword {
-		return &exitError{2, "--user must have the form NAME:PASSWORD; set PONTOON_USER to hide it from other users"}
-	}
-
-	token, err := c.Login(c.Context(), user, password)
+	user, password, _ := strings.Cut(credentials, ":")
+	token, err := c.Login(ctx, user, password)
 	if err != nil {
 		return err
 	}
 	c.options.Token = token
 	c.Client, err = client.New(*c.options)
 	return err
+}
+
+// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in the
+// meantime.
+func (c *call) keepTrying(ctx context.Context, work func() error) error {
+	for {
+		err := c.logIn(ctx)
+		if err == nil {
+			err = work()
+		}
+		if !client.IsTemporary(err) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(time.Second):
+			c.options.OnRetry(err)
+		}
+	}
 }
 
 // connectionArgs returns the arguments on the command line that select the cluster. It omits tokens and passwords.

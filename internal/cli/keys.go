@@ -2,15 +2,16 @@ package cli
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"io"
 	"iter"
 	"net/http"
 	"net/url"
 	"os"
+	"os/exec"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 	"unicode"
 	"unicode/utf8"
@@ -211,7 +212,7 @@ not exist, the old value is empty. If the key has a TTL, it is removed.`,
 			var output bytes.Buffer
 			c.SetOut(&output)
 			defer c.SetOut(stdout)
-			err := c.run(context.WithoutCancel(c.Context()), bytes.NewReader(value))
+			err := c.run(bytes.NewReader(value))
 			return output.Bytes(), sameExitCode(err)
 		})
 		if err != nil {
@@ -230,8 +231,11 @@ func watchCommand() *cobra.Command {
 
 If there is a command, run it for each change instead, one at a time. It receives the value as
 standard input, and PONTOON_KEY, PONTOON_EVENT (put or delete) and PONTOON_REVISION as environment
-variables. If it fails, the watch ends. Keys that no variable can hold, because they contain a NUL
-byte or are longer than 100 KiB, are skipped with a warning; --list includes them.
+variables. Keys that no variable can hold, because they contain a NUL byte or are longer than
+100 KiB, are skipped with a warning; --list includes them.
+
+If the command fails, the watch warns and continues with the next change. While the cluster is
+unavailable, even at the start, the watch keeps trying.
 
 After a long interruption, some changes may no longer be available. The watch then continues with the
 keys that were written in the meantime, and warns that deleted keys may be missing.
@@ -243,11 +247,32 @@ in the format of pontoon ls --values. Changes that arrive while it is running tr
 	c.Flags().BoolVar(&list, "list", false, "print or pass all keys and values, now and whenever they change")
 	return clusterCommand(c, 0, 1, func(c *call) error {
 		keys := client.Range{Prefix: c.arg(0)}
-		if list {
-			return forEach(c, c.Follow(c.Context(), keys), c.listHandler())
+		if len(c.argv) > 0 {
+			if _, err := exec.LookPath(c.argv[0]); err != nil {
+				return err
+			}
 		}
-		return forEach(c, c.Watch(c.Context(), keys, &client.WatchOptions{AllowGaps: true}), c.handleChange)
+		return c.keepTrying(c.Context(), func() error {
+			if list {
+				return forEach(c, c.Follow(c.Context(), keys), c.listHandler())
+			}
+			return forEach(c, c.Watch(c.Context(), keys, &client.WatchOptions{AllowGaps: true}), c.handleChange)
+		})
 	})
+}
+
+// runForChange runs the command of a watch, and warns if it fails. subject describes the change. It returns an error
+// only if the watch has been stopped, or if nothing reads its output anymore.
+func (c *call) runForChange(subject, input string, env ...string) error {
+	err := c.run(strings.NewReader(input), env...)
+	if err == nil || c.Context().Err() != nil {
+		return c.Context().Err()
+	}
+	if killedBy(err) == syscall.SIGPIPE {
+		return sameExitCode(err)
+	}
+	c.warn("%s failed for %s: %v; still watching", c.argv[0], subject, err)
+	return nil
 }
 
 // forEach calls handle for each element of a watch. It returns nil when a signal ends the command, which is the normal
@@ -277,14 +302,11 @@ func (c *call) listHandler() func(api.List) error {
 			return err
 		}
 		last = text
-		if c.argv == nil {
+		if len(c.argv) == 0 {
 			return c.print(list, text+"\n")
 		}
 		revision := fmt.Sprint("PONTOON_REVISION=", list.Revision)
-		if err := c.run(context.WithoutCancel(c.Context()), strings.NewReader(text), revision); err != nil {
-			return fmt.Errorf("%s at revision %d: %w", c.argv[0], list.Revision, err)
-		}
-		return nil
+		return c.runForChange(fmt.Sprint("revision ", list.Revision), text, revision)
 	}
 }
 
@@ -297,7 +319,7 @@ func (c *call) handleChange(change api.Change) error {
 		fmt.Fprintf(c.ErrOrStderr(), "pontoon: some changes before revision %d are no longer available: "+
 			"deleted keys may be missing; to handle this, use --list, which shows all keys after each change\n", change.Revision)
 	}
-	if c.argv == nil {
+	if len(c.argv) == 0 {
 		var b strings.Builder
 		for _, e := range change.Events {
 			fmt.Fprintf(&b, "%d %s %s", e.Entry.ModRevision, e.Type, oneLine(e.Entry.Key))
@@ -314,12 +336,13 @@ func (c *call) handleChange(change api.Change) error {
 				"no environment variable can hold this key; to handle it, use --list\n", e.Type, e.Entry.Key, e.Entry.ModRevision)
 			continue
 		}
-		err := c.run(context.WithoutCancel(c.Context()), strings.NewReader(string(e.Entry.Value)),
+		subject := fmt.Sprintf("%s at revision %d", oneLine(e.Entry.Key), e.Entry.ModRevision)
+		err := c.runForChange(subject, string(e.Entry.Value),
 			"PONTOON_KEY="+e.Entry.Key,
 			"PONTOON_EVENT="+e.Type,
 			fmt.Sprint("PONTOON_REVISION=", e.Entry.ModRevision))
 		if err != nil {
-			return fmt.Errorf("%s for %s at revision %d: %w", c.argv[0], oneLine(e.Entry.Key), e.Entry.ModRevision, err)
+			return err
 		}
 	}
 	return nil

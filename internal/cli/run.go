@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/exec"
 	"runtime"
+	"sync"
 	"syscall"
 	"time"
 
@@ -15,7 +17,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/data/kvjson"
 )
 
 // stdin returns a reader for standard input that fails when c is stopped. Closing os.Stdin would not interrupt a read
@@ -31,13 +35,29 @@ func stdin(c *cobra.Command) io.ReadCloser {
 	return r
 }
 
-// terminateGrace is the time between SIGTERM and SIGKILL for a command whose lock is lost. With the default TTL of 10
-// seconds, the context of a lock ends one second before another client can acquire it: the command has ended by then.
-const terminateGrace = 800 * time.Millisecond
+// defaultTTL is how long a lock or a registered key exists after its process was killed, unless --ttl is set.
+const defaultTTL = 10 * time.Second
 
-// run runs the command after --, and terminates it when held ends. Signals to this process are forwarded; then the
-// command may take any time to end.
-func (c *call) run(held context.Context, in io.Reader, env ...string) error {
+// checkTTL returns a usage error if the cluster would reject the value of --ttl.
+func checkTTL(ttl time.Duration) error {
+	if ttl < kvjson.MinTTL || ttl > kvjson.MaxTTL {
+		return &exitError{2, fmt.Sprintf("--ttl must be between 1s and 365d, not %v", ttl)}
+	}
+	return nil
+}
+
+// terminateGrace returns the time between SIGTERM and SIGKILL for a command whose lock is lost. The context of a lock
+// ends a tenth of the TTL before another client can acquire it, and the command must have ended by then. A long TTL
+// adds no time, because the lock may also have been deleted.
+func terminateGrace(ttl time.Duration) time.Duration { return min(ttl, defaultTTL) * 8 / 100 }
+
+// run runs the command after --. Signals to this process are forwarded; then the command may take any time to end.
+func (c *call) run(in io.Reader, env ...string) error {
+	return c.runWhile(context.WithoutCancel(c.Context()), terminateGrace(defaultTTL), in, env...)
+}
+
+// runWhile is like run, but terminates the command when held ends, and kills it after the grace period.
+func (c *call) runWhile(held context.Context, grace time.Duration, in io.Reader, env ...string) error {
 	cmd := exec.CommandContext(held, c.argv[0], c.argv[1:]...)
 	cmd.Stdin = in
 	cmd.Stdout = c.OutOrStdout()
@@ -62,7 +82,7 @@ func (c *call) run(held context.Context, in io.Reader, env ...string) error {
 		return cmd.Process.Signal(s)
 	}
 	cmd.Cancel = func() error { return signal(syscall.SIGTERM) }
-	cmd.WaitDelay = terminateGrace
+	cmd.WaitDelay = grace
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -91,14 +111,24 @@ func sameExitCode(err error) error {
 	if !is {
 		return err
 	}
-	if status, is := ended.Sys().(syscall.WaitStatus); is && status.Signaled() {
-		return &exitError{128 + int(status.Signal()), ""} // as in a shell
+	if signal := killedBy(err); signal != 0 {
+		return &exitError{128 + int(signal), ""} // as in a shell
 	}
 	return &exitError{ended.ExitCode(), ""}
 }
 
+// killedBy returns the signal that has killed a command, given its error, or 0 if there was none.
+func killedBy(err error) syscall.Signal {
+	if ended, is := errors.AsType[*exec.ExitError](err); is {
+		if status, is := ended.Sys().(syscall.WaitStatus); is && status.Signaled() {
+			return status.Signal()
+		}
+	}
+	return 0
+}
+
 func lockCommand() *cobra.Command {
-	var o client.LockOptions
+	var ttl, wait time.Duration
 	c := &cobra.Command{
 		Use:        "lock NAME -- CMD ...",
 		SuggestFor: []string{"elect"},
@@ -109,89 +139,142 @@ etcdctl lock report exclude each other.
 
 The environment variable PONTOON_FENCE of the command is a fencing token that increases with each
 holder: a system that rejects lower tokens is safe from previous holders. If the lock is lost, the
-command is terminated (SIGTERM, then SIGKILL).
+command is terminated (SIGTERM, then SIGKILL). A lock survives an outage of up to half its --ttl.
 
-The exit code is that of the command, 1 if the lock was lost, or 4 if it is taken (with --try).`,
-		Example: `  pontoon lock locks/report -- ./report.sh
-  pontoon lock --try locks/backup -- pontoon backup nightly.ndjson`,
+The exit code is that of the command, 1 if the lock was lost, or 4 if it is still taken after --wait.`,
+		Example: `  pontoon lock --ttl 5m locks/report -- ./report.sh
+  pontoon lock --wait 0 locks/backup -- pontoon backup nightly.ndjson`,
 	}
-	c.Flags().BoolVar(&o.Try, "try", false, "do not wait: exit with code 4 if the lock is taken")
+	config.DurationVar(c.Flags(), &ttl, "ttl", defaultTTL, "how long the lock stays taken if this process is killed")
+	config.DurationVar(c.Flags(), &wait, "wait", 0, "how long to wait if the lock is taken; 0 does not wait (default: no limit)")
 	return clusterCommand(c, 1, 1, func(c *call) error {
 		if len(c.argv) == 0 {
 			return &exitError{2, "missing command: pontoon lock NAME -- CMD ..."}
 		}
-		host, err := os.Hostname()
+		if wait < 0 {
+			return &exitError{2, fmt.Sprintf("--wait must be 0 or positive, not %v", wait)}
+		}
+		if !c.Flags().Changed("wait") {
+			wait = math.MaxInt64
+		}
+		if err := checkTTL(ttl); err != nil {
+			return err
+		}
+		lock, err := c.acquire(c.args[0], ttl, wait)
 		if err != nil {
 			return err
 		}
-		o.Value = fmt.Appendf(nil, "%s, process %d", host, os.Getpid())
-
-		// A signal cancels the wait for the lock, but not the lock itself: while the command is ending, it still needs it.
-		ctx, end := context.WithCancel(context.WithoutCancel(c.Context()))
-		defer end()
-		waited := context.AfterFunc(c.Context(), end)
-		lock, err := c.Lock(ctx, c.args[0], &o)
-		if o.Try && errors.Is(err, api.CodePreconditionFailed) {
-			return &exitError{4, "the lock is taken; pontoon ls --values " + c.args[0] + " shows the holder"}
-		}
-		if err != nil {
-			return err
-		}
-		waited()
-
-		err = c.run(lock.Context(), c.InOrStdin(), fmt.Sprint("PONTOON_FENCE=", lock.Fence))
-		if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
-			return &exitError{1, fmt.Sprintf("lost the lock and terminated %s: %v", c.argv[0], lost)}
-		}
-		releaseErr := lock.Release() // also after a failure
-		if err != nil {
-			return sameExitCode(err)
-		}
-		return releaseErr
+		return c.runLocked(lock, ttl)
 	})
 }
 
-// registrationTTL is how long a registered key exists after its process was killed.
-const registrationTTL = 10 * time.Second
+// acquire acquires a lock. If the lock is taken, acquire names the holder, and waits for at most the given time.
+func (c *call) acquire(name string, ttl, wait time.Duration) (*client.Lock, error) {
+	host, err := os.Hostname()
+	if err != nil {
+		return nil, err
+	}
+	o := client.LockOptions{TTL: ttl, Value: fmt.Appendf(nil, "%s, process %d", host, os.Getpid()), Try: true}
+	lock, err := c.lockWithin(c.Context(), name, &o)
+	if !errors.Is(err, api.CodePreconditionFailed) {
+		return lock, err
+	}
+
+	taken := fmt.Sprintf("the lock %s is taken by %s", oneLine(name), c.holder(name))
+	if wait == 0 {
+		return nil, &exitError{4, taken}
+	}
+	c.warn("%s; waiting", taken)
+	waiting, cancel := context.WithTimeout(c.Context(), wait)
+	defer cancel()
+	o.Try = false
+	lock, err = c.lockWithin(waiting, name, &o)
+	if err != nil && errors.Is(waiting.Err(), context.DeadlineExceeded) {
+		return nil, &exitError{4, fmt.Sprintf("could not acquire the lock within %v", wait)}
+	}
+	return lock, err
+}
+
+// lockWithin is like Client.Lock, but the context limits only the wait. A command still needs its lock while it is
+// ending after a signal.
+func (c *call) lockWithin(waiting context.Context, name string, o *client.LockOptions) (*client.Lock, error) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(waiting))
+	detach := context.AfterFunc(waiting, cancel)
+	lock, err := c.Lock(ctx, name, o)
+	if inTime := detach(); !inTime && err == nil {
+		return nil, errors.Join(waiting.Err(), lock.Release())
+	}
+	return lock, err
+}
+
+// holder describes the holder of a lock. Clients of etcd's API do not store their names.
+func (c *call) holder(name string) string {
+	e, err := c.Get(c.Context(), name, nil)
+	if err != nil || len(e.Value) == 0 {
+		return "another client"
+	}
+	return fmt.Sprintf("%.100q", e.Value)
+}
+
+// runLocked runs the command after -- while the lock is held, and then releases the lock.
+func (c *call) runLocked(lock *client.Lock, ttl time.Duration) error {
+	err := c.runWhile(lock.Context(), terminateGrace(ttl), c.InOrStdin(), fmt.Sprint("PONTOON_FENCE=", lock.Fence))
+	if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
+		return &exitError{1, fmt.Sprintf("lost the lock and terminated %s: %v", c.argv[0], lost)}
+	}
+	releaseErr := lock.Release() // also after a failure
+	if err == nil && errors.Is(releaseErr, api.CodeLeaseNotFound) {
+		return &exitError{1, fmt.Sprintf("lost the lock while %s was running", c.argv[0])}
+	}
+	if releaseErr != nil {
+		c.warn("could not release the lock, which will expire instead: %v", releaseErr)
+	}
+	return sameExitCode(err)
+}
 
 func registerCommand() *cobra.Command {
-	return clusterCommand(&cobra.Command{
+	var ttl time.Duration
+	c := &cobra.Command{
 		Use:   "register NAME VALUE [-- CMD ...]",
 		Short: "register a key until this command is stopped, or while CMD is running",
 		Long: `Register the key NAME, so that others can find it, until this command is stopped, or while CMD is
-running. If this process is killed, the key expires after 10 seconds.
+running. If the key is deleted, write it again. While the cluster is unavailable or full, keep trying.
 
-With CMD, the exit code is that of CMD, or 1 if the registration was lost.`,
+The registration ends if another client writes a different value, or if the credentials are rejected.
+This causes a warning, but never stops CMD. The exit code is that of CMD.`,
 		Example: "  pontoon register services/web/a 10.0.0.4:8080 -- ./web --port 8080",
-	}, 2, 2, func(c *call) error {
+	}
+	config.DurationVar(c.Flags(), &ttl, "ttl", defaultTTL, "how long the key remains if this process is killed")
+	return clusterCommand(c, 2, 2, func(c *call) error {
+		if err := checkTTL(ttl); err != nil {
+			return err
+		}
 		if len(c.argv) == 0 {
-			return c.Register(c.Context(), c.args[0], []byte(c.args[1]), registrationTTL)
+			return c.register(c.Context(), ttl)
 		}
 
 		ctx, end := context.WithCancel(c.Context())
-		defer end()
-		kept, lose := context.WithCancelCause(context.WithoutCancel(c.Context()))
-		over := make(chan error, 1)
-		go func() {
-			err := c.Register(ctx, c.args[0], []byte(c.args[1]), registrationTTL)
-			if ctx.Err() == nil {
-				lose(err)
+		var registering sync.WaitGroup
+		registering.Go(func() {
+			if err := c.register(ctx, ttl); err != nil {
+				c.warn("stopped registering %s, but %s keeps running: %v", oneLine(c.args[0]), c.argv[0], explain(err, nil))
 			}
-			over <- err
-		}()
-
-		err := c.run(kept, c.InOrStdin())
+		})
+		err := c.run(c.InOrStdin())
 		end()
-		gone := <-over
-		if lost := context.Cause(kept); lost != nil {
-			return &exitError{1, fmt.Sprintf("lost the registration and terminated %s: %v", c.argv[0], lost)}
+		registering.Wait()
+		return sameExitCode(err)
+	})
+}
+
+// register keeps the key in the arguments registered until ctx ends. It returns only permanent errors.
+func (c *call) register(ctx context.Context, ttl time.Duration) error {
+	return c.keepTrying(ctx, func() error {
+		err := c.Register(ctx, c.args[0], []byte(c.args[1]), ttl)
+		if err != nil && ctx.Err() != nil {
+			c.warn("%v", err)
+			return nil
 		}
-		if err != nil {
-			return sameExitCode(err)
-		}
-		if errors.Is(gone, context.Canceled) {
-			return nil // the command ended before the key was written
-		}
-		return gone
+		return err
 	})
 }

@@ -75,7 +75,8 @@ func TestCommandsWithPrograms(t *testing.T) {
 	run(0, "4", "get", "counter")
 
 	run(7, `[1-9]\d*\n`, "lock", "locks/a", "--", "sh", "-c", "echo $PONTOON_FENCE; exit 7")
-	run(4, "", "lock", "locks/a", "--", self, "lock", "--try", "locks/a", "--", "true")
+	run(4, "", "lock", "locks/a", "--", self, "lock", "--wait", "0", "locks/a", "--", "true")
+	run(0, "", "lock", "--wait", "0", "--ttl", "30d", "locks/a", "--", "true")
 	run(4, "", "get", "locks/a")
 	run(0, "", "lock", "locks/a", "--", self, "put", "--under", "locks/a", "fenced", "yes")
 	run(4, "", "lock", "locks/a", "--", self, "put", "--under", "locks/b", "fenced", "no")
