@@ -68,7 +68,7 @@ type Plan struct {
 	Leased    PlanKeys `json:"leased"`    // skipped, because they have a lease or had one at Revision
 
 	// Values has the values of the first 20 keys in each of Create, Overwrite and Delete, up to 128 KiB for each group.
-	// It omits a key if the key or one of its values is not UTF-8, or does not fit.
+	// It omits a key that is not UTF-8, or whose values do not fit.
 	Values []PlanValue `json:"values,omitempty"`
 
 	NotAtomic bool     `json:"not_atomic,omitempty"` // the plan is too large for one transaction
@@ -91,6 +91,10 @@ type PlanValue struct {
 	Key      string  `json:"key"`
 	Current  *string `json:"current,omitempty"`  // nil if the plan creates the key
 	Restored *string `json:"restored,omitempty"` // nil if the plan deletes the key
+
+	// A value that is not UTF-8 is in one of these fields instead, and its field above is nil.
+	CurrentB64  []byte `json:"current_b64,omitempty"`
+	RestoredB64 []byte `json:"restored_b64,omitempty"`
 }
 
 // PlanKeys is a group of keys in a [Plan].

@@ -20,12 +20,15 @@ const (
 
 // formatDifferences returns how a plan changes text values. Unless complete is set, it shortens them.
 func formatDifferences(p *api.Plan, complete bool) string {
-	if len(p.Values) == 0 {
+	texts := slices.DeleteFunc(slices.Clone(p.Values), func(v api.PlanValue) bool {
+		return v.CurrentB64 != nil || v.RestoredB64 != nil
+	})
+	if len(texts) == 0 {
 		return ""
 	}
 	lines := []string{"Values (- now, + afterward):"}
 	omitted := p.Changes()
-	for _, v := range existingFirst(p.Values) {
+	for _, v := range existingFirst(texts) {
 		if !complete && len(lines) >= shownLines {
 			break
 		}

@@ -63,13 +63,13 @@ func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
 	return true
 }
 
-// showValues adds the values of a group's latest key to the plan, if they are text and there is space.
+// showValues adds the values of a group's latest key to the plan, if the key is text and there is space.
 func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *record.Entry) {
 	size := len(old.Key) + len(old.Value) + len(now.Value)
 	if group.Count > maxValueKeys || p.shown[group]+size > maxValuesBytes {
 		return
 	}
-	if !utf8.ValidString(old.Key) || !utf8.Valid(old.Value) || !utf8.Valid(now.Value) {
+	if !utf8.ValidString(old.Key) {
 		return
 	}
 	if p.shown == nil {
@@ -79,12 +79,20 @@ func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *record.Entr
 
 	value := api.PlanValue{Key: strings.Clone(old.Key)}
 	if now.ModRevision != 0 {
-		value.Current = new(string(now.Value))
+		value.Current, value.CurrentB64 = textOrBytes(now.Value)
 	}
 	if old.Exists {
-		value.Restored = new(string(old.Value))
+		value.Restored, value.RestoredB64 = textOrBytes(old.Value)
 	}
 	p.Plan.Values = append(p.Plan.Values, value)
+}
+
+// textOrBytes returns a copy of value: as text if it is UTF-8, and otherwise as bytes.
+func textOrBytes(value []byte) (*string, []byte) {
+	if utf8.Valid(value) {
+		return new(string(value)), nil
+	}
+	return nil, bytes.Clone(value)
 }
 
 // groupFor decides what happens to a key that differs from its old version.

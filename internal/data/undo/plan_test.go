@@ -73,7 +73,6 @@ func TestPlanValuesAreLimited(t *testing.T) {
 		p.Add(&Version{Key: key, Value: []byte(value), Exists: true}, &record.Entry{})
 	}
 	create("\xff", "binary key")
-	create("binary value", "\xff")
 	create("large", strings.Repeat("x", maxValuesBytes))
 	for range 2 * maxValueKeys {
 		create("created", "")
@@ -89,7 +88,7 @@ func TestPlanValuesAreLimited(t *testing.T) {
 			t.Errorf("wrong values: %+v", v)
 		}
 	}
-	if want := strings.Repeat("created ", maxValueKeys-3) + "deleted "; got.String() != want {
+	if want := strings.Repeat("created ", maxValueKeys-2) + "deleted "; got.String() != want {
 		t.Errorf("got the values of %q, want %q", &got, want)
 	}
 }
