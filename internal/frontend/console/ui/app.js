@@ -122,7 +122,10 @@ function route() {
 function onKey(event) {
   const typing = /INPUT|TEXTAREA|SELECT/.test(event.target.tagName) && event.target.type !== 'radio';
   if (isLocked() || document.querySelector('dialog[open]')) return;
-  if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && shown.edit) return $('editor').requestSubmit();
+  if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && shown.edit) {
+    event.preventDefault(); // otherwise the key would also answer a dialog that saving opens
+    return $('editor').requestSubmit();
+  }
   if (event.key === 'Escape' && shown.edit) return closeEditor();
   if (event.key === 'Escape') return event.target === $('search') ? clearSearch() : $('list').focus();
   if (event.key === 'ArrowDown' && event.target === document.body) return $('list').focus();

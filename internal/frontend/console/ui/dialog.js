@@ -4,22 +4,20 @@ import {$, el} from './lib.js';
 
 const isDangerous = action => /^(Delete|Remove)/.test(action);
 
-// ask shows a dialog, and returns the action that the user has chosen; '' if none.
+// ask shows a dialog, and returns the action that the user has chosen; '' if none. It adds a button that closes the
+// dialog, unless an action such as "Keep editing" serves that purpose.
 export function ask(question, content, ...actions) {
   const buttons = actions.map(value =>
     el('button', {className: isDangerous(value) ? 'danger' : value === actions[0] ? 'main' : '', value}, value),
   );
+  if (!actions.some(action => action.startsWith('Keep')))
+    buttons.push(el('button', {value: '', formNoValidate: true}, actions.length ? 'Cancel' : 'Close'));
   const form = el(
     'form',
     {method: 'dialog'},
     el('h2', {id: 'ask-title'}, question),
     ...content,
-    el(
-      'div',
-      {className: 'bar'},
-      ...buttons,
-      el('button', {value: '', formNoValidate: true}, buttons.length ? 'Cancel' : 'Close'),
-    ),
+    el('div', {className: 'bar'}, ...buttons),
   );
   $('ask').replaceChildren(form);
   $('ask').returnValue = '';

@@ -1,11 +1,17 @@
-// Values as text, JSON or hex, and the differences between two values.
+// Values as text, readable strings, JSON or hex, and the differences between two values.
 
 import {el, narrow, plural} from './lib.js';
 
-export const bytesOf = entry =>
+const shownBytes = 64 << 10; // of a value that is shown as strings or hex
+const shownDifferences = 12; // lines
+const maxComparisons = 250000; // pairs of lines
+
+export const bytesOf = (entry, limit = Infinity) =>
   entry.value === undefined
-    ? Uint8Array.from(atob(entry.value_b64 || ''), c => c.charCodeAt(0))
-    : new TextEncoder().encode(entry.value);
+    ? Uint8Array.from(atob(entry.value_b64 || '').slice(0, limit), c => c.charCodeAt(0))
+    : new TextEncoder().encode(entry.value).subarray(0, limit);
+const isLong = entry => bytesOf(entry, shownBytes + 1).length > shownBytes;
+
 export const isJSON = entry => {
   try {
     return typeof JSON.parse(entry.value) === 'object';
@@ -13,12 +19,43 @@ export const isJSON = entry => {
     return false;
   }
 };
-export const bestFormat = entry => (entry.value === undefined ? 'hex' : isJSON(entry) ? 'json' : 'text');
-export const isPlain = entry => entry.value !== undefined && !entry.value.includes('\r'); // text fields preserve it
 
+// brokenJSON returns the parser's error message if before is a JSON object or array and after is not valid JSON.
+// Otherwise it returns ''. Either entry may be null.
+export function brokenJSON(before, after) {
+  if (!before || !after || !isJSON(before)) return '';
+  if (after.value === undefined) return 'The value is binary';
+  try {
+    JSON.parse(after.value);
+    return '';
+  } catch (error) {
+    return error.message;
+  }
+}
+
+// isBinary reports whether a value is not UTF-8, or has control characters other than white space and escape. The
+// encoding alone does not tell, because small protobuf messages are often valid UTF-8.
+export const isBinary = entry => entry.value === undefined || /[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(entry.value);
+export const isPlain = entry => !isBinary(entry) && !entry.value.includes('\r'); // text fields preserve it
+
+export function bestFormat(entry) {
+  if (isBinary(entry)) return stringsOf(entry).length ? 'text' : 'hex';
+  return isJSON(entry) ? 'json' : 'text';
+}
+
+// asText returns a value in the format text, json or hex. The text of a binary value is its strings, one per line.
 export function asText(entry, format = bestFormat(entry)) {
   if (format === 'json') return pretty(entry.value);
-  return format === 'hex' ? hex(bytesOf(entry)) : (entry.value ?? new TextDecoder().decode(bytesOf(entry)));
+  if (format === 'text' && !isBinary(entry)) return entry.value;
+  const lines = format === 'hex' ? hexLines(bytesOf(entry, shownBytes)) : stringsOf(entry);
+  if (isLong(entry)) lines.push('… only the first 64 KiB are shown');
+  return lines.join('\n');
+}
+
+// stringsOf returns the runs of at least three printable characters. Shorter runs are mostly tags and lengths.
+function stringsOf(entry) {
+  const text = new TextDecoder().decode(bytesOf(entry, shownBytes));
+  return text.match(/[^\p{C}\p{Zl}\p{Zp}\ufffd]{3,}/gu) ?? [];
 }
 
 // JSON is formatted token by token and not parsed, because parsing would change long numbers.
@@ -33,10 +70,10 @@ function pretty(json) {
   });
 }
 
-function hex(bytes) {
+function hexLines(bytes) {
   const width = narrow.matches ? 8 : 16,
     lines = [];
-  for (let at = 0; at < Math.min(bytes.length, 65536); at += width) {
+  for (let at = 0; at < bytes.length; at += width) {
     const part = [...bytes.subarray(at, at + width)];
     const text = part.map(byte => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '·')).join('');
     lines.push(
@@ -46,23 +83,64 @@ function hex(bytes) {
         .padEnd(width * 3)} ${text}`,
     );
   }
-  return lines.join('\n') + (bytes.length > 65536 ? '\n… only the first 64 KiB are shown' : '');
+  return lines;
 }
 
-function linesOf(entry) {
-  // without indentation and commas for JSON
-  if (!entry) return [];
-  const lines = asText(entry).split('\n');
-  return isJSON(entry) ? lines.map(line => line.trim().replace(/,$/, '')) : lines;
+// ---- Differences.
+
+// jsonLines splits valid or broken JSON into one line per field or element, without indentation.
+function jsonLines(text) {
+  const spread = text.replace(/"(?:[^"\\\n]|\\.)*"?|\{\}|\[\]|[{}[\],]|:\s*/g, token => {
+    if (['{', '[', ','].includes(token)) return `${token}\n`;
+    if (['}', ']'].includes(token)) return `\n${token}`;
+    return token.startsWith(':') ? ': ' : token;
+  });
+  const lines = spread.split('\n').map(line => line.trim());
+  return lines.filter(Boolean);
 }
 
-// diff returns the lines that differ between two versions, based on their longest common subsequence.
+const resemblesJSON = entry => !isBinary(entry) && /^\s*[{["]/.test(entry.value);
+
+// splitterFor returns one function that splits all the entries into lines, so that equal parts yield equal lines.
+// Commas are ignored only if all values are valid JSON, because a comma may be what breaks a value.
+function splitterFor(entries) {
+  if (entries.every(isJSON)) return entry => jsonLines(compact(entry.value)).map(line => line.replace(/,$/, ''));
+  if (entries.some(isJSON) && entries.every(resemblesJSON)) return entry => jsonLines(entry.value);
+  return entry => (isBinary(entry) ? stringsOf(entry) : entry.value.split('\n'));
+}
+
+const note = text => el('p', {className: 'quiet'}, text);
+
+// diff returns elements that show how two versions differ. One of the versions may be null.
 export function diff(before, after) {
-  const a = linesOf(before),
-    b = linesOf(after),
-    lines = [];
-  if (a.length * b.length > 250000)
-    return [el('p', {className: 'quiet'}, `${plural(b.length, 'line')}, too many to compare`)];
+  const isSame = before && after && before.value === after.value && before.value_b64 === after.value_b64;
+  if (isSame) return [note('Written again with the same value')];
+
+  const entries = [before, after].filter(Boolean);
+  const split = splitterFor(entries);
+  const lines = diffLines(before ? split(before) : [], after ? split(after) : []);
+  const binaries = entries.filter(isBinary);
+  if (binaries.some(isLong)) return [...lines, note('Only the strings in the first 64 KiB are compared')];
+  if (lines.length) return lines;
+  return [note(binaries.length ? 'Only unreadable bytes differ' : 'Only the formatting differs')];
+}
+
+// withoutCommonEnds returns two lists of lines without the lines that both start or end with.
+function withoutCommonEnds(a, b) {
+  const shorter = Math.min(a.length, b.length);
+  let head = 0;
+  while (head < shorter && a[head] === b[head]) head++;
+  let tail = 0;
+  while (head + tail < shorter && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
+  return [a.slice(head, a.length - tail), b.slice(head, b.length - tail)];
+}
+
+// diffLines returns elements for the first lines that differ, based on the longest common subsequence.
+function diffLines(before, after) {
+  const [a, b] = withoutCommonEnds(before, after);
+  if ((a.length + 1) * (b.length + 1) > maxComparisons)
+    return [note(`${plural(after.length, 'line')}, too many to compare`)];
+  const lines = [];
   const common = Array.from({length: a.length + 1}, () => new Uint16Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i--)
     for (let j = b.length - 1; j >= 0; j--) {
@@ -76,11 +154,6 @@ export function diff(before, after) {
       lines.push(el('del', {}, a[i++]));
     else lines.push(el('ins', {}, b[j++]));
   }
-  if (!lines.length) {
-    const text = before.value === after.value ? 'Written again with the same value' : 'Only the formatting differs';
-    return [el('p', {className: 'quiet'}, text)];
-  }
-  return lines.length <= 12
-    ? lines
-    : [...lines.slice(0, 12), el('p', {className: 'quiet'}, `and ${plural(lines.length - 12, 'more line')}`)];
+  const omitted = lines.length - shownDifferences;
+  return omitted > 0 ? [...lines.slice(0, shownDifferences), note(`and ${plural(omitted, 'more line')}`)] : lines;
 }

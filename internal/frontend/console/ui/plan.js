@@ -2,7 +2,7 @@
 
 import {el, keyOf, keyText, plural, toKey} from './lib.js';
 import {authorOf, changeOf, effectOf, nameOf, periodOf} from './actions.js';
-import {diff} from './formats.js';
+import {brokenJSON, diff} from './formats.js';
 import {localTime} from './times.js';
 
 const shownKeys = 5; // of each group
@@ -22,7 +22,7 @@ export const warning = text => el('p', {className: 'warning'}, text);
 // describePlan returns the elements that show a plan for a change or a backup.
 export function describePlan(plan) {
   const title = plan.backup ? warning(describeBackup(plan)) : describeChange(plan.change);
-  const parts = [title, ...describeTotals(plan), ...describeKeys(plan)];
+  const parts = [title, ...describeTotals(plan), ...describeBrokenJSON(plan), ...describeKeys(plan)];
   if (!changesKeys(plan)) parts.push(el('h3', {}, 'Nothing to undo'));
   return parts;
 }
@@ -85,9 +85,20 @@ function describeGroup({count, items = []}, heading, values) {
   return parts;
 }
 
-function describeValue({current, restored}) {
-  const entryOf = value => (value === undefined ? null : {value});
-  return el('div', {className: 'diff'}, ...diff(entryOf(current), entryOf(restored)));
+// versionsOf returns the current and the restored entry for an item of a plan's values. A missing one is null.
+function versionsOf(item) {
+  const entryOf = (value, value_b64) => (value === undefined && !value_b64 ? null : {value, value_b64});
+  return [entryOf(item.current, item.current_b64), entryOf(item.restored, item.restored_b64)];
+}
+
+const describeValue = item => el('div', {className: 'diff'}, ...diff(...versionsOf(item)));
+
+// describeBrokenJSON warns of each of the plan's values that replaces valid JSON with invalid JSON.
+function describeBrokenJSON({values = []}) {
+  return values.flatMap(item => {
+    const reason = brokenJSON(...versionsOf(item));
+    return reason ? [warning(`${keyText(toKey(item.key))} will no longer be valid JSON: ${reason}`)] : [];
+  });
 }
 
 // describeResult returns a sentence such as "500 keys are back."

@@ -19,8 +19,9 @@ import {
   write,
 } from './lib.js';
 import {ask, copyButton} from './dialog.js';
-import {asText, bestFormat, bytesOf, compact, diff, isJSON, isPlain} from './formats.js';
+import {asText, bestFormat, brokenJSON, bytesOf, compact, diff, isBinary, isJSON, isPlain} from './formats.js';
 import {folderAtCursor, light, ready, reveal, rewatch} from './keys.js';
+import {warning} from './plan.js';
 import {isReadOnly, mayRead, mayWrite, suggestedPrefix} from './rights.js';
 import {now, timeOf} from './times.js';
 import {undoKeys} from './undo.js';
@@ -69,9 +70,11 @@ export function changedShown(type, entry) {
   if (shown.entry === undefined) return void shown.late.push([type, entry]);
   if (entry.mod_revision <= (shown.history[0]?.mod_revision || 0)) return; // already loaded
   shown.history = [{time: now(), ...entry, deleted: type === 'delete'}, ...shown.history].slice(0, 20);
+  const isSameKind = shown.entry && [isJSON, isBinary, isPlain].every(is => is(shown.entry) === is(entry));
   shown.entry = type === 'delete' ? null : entry;
+  if (shown.entry && !isSameKind) shown.format = bestFormat(entry);
   if (shown.edit) return shown.edit.isNew || shown.edit.saving || changedEdited();
-  if (!shown.entry || !$('content') || (shown.format === 'json' && !isJSON(entry))) return drawValue();
+  if (!shown.entry || !$('content') || !isSameKind) return drawValue();
   $('content').textContent = asText(entry, shown.format); // keep the buttons: the user may be about to click one
   document.querySelector('.facts').replaceWith(facts());
   $('history').replaceWith(versions());
@@ -79,7 +82,7 @@ export function changedShown(type, entry) {
 }
 
 export const summary = entry =>
-  entry.value === undefined
+  isBinary(entry)
     ? `binary, ${size(bytesOf(entry).length)}`
     : entry.value.slice(0, 90).replace(/\s+/g, ' ') + (entry.value.length > 90 ? '…' : '');
 
@@ -138,7 +141,8 @@ export async function updateExpiry() {
 
 function tools() {
   const formats = el('fieldset', {className: 'formats'}, el('legend', {className: 'unseen'}, 'Show as'));
-  for (const [format, name] of Object.entries({text: 'Text', json: 'JSON', hex: 'Hex'})) {
+  const names = {text: isBinary(shown.entry) ? 'Strings' : 'Text', json: 'JSON', hex: 'Hex'};
+  for (const [format, name] of Object.entries(names)) {
     const input = el('input', {
       type: 'radio',
       name: 'format',
@@ -176,7 +180,7 @@ function versions() {
     items = shown.history;
   list.style.setProperty('--widest', `${number(items[0]?.mod_revision ?? 0).length}ch`);
   for (const [i, item] of items.entries()) {
-    const again = i && item.value !== undefined && isPlain(item) && mayWrite(shown.key);
+    const again = i && isPlain(item) && mayEdit();
     list.append(
       el(
         'li',
@@ -211,8 +215,10 @@ function versionLines(item, before) {
 
 const drafts = new Map(); // key → {base, text}: unsaved edits, which are kept when the user selects another key
 
+const mayEdit = () => mayWrite(shown.key) && (!shown.entry || isPlain(shown.entry));
+
 export function edit(text) {
-  if (!shown.key || shown.entry === undefined || !mayWrite(shown.key) || (shown.entry && !isPlain(shown.entry))) return;
+  if (!shown.key || shown.entry === undefined || !mayEdit()) return;
   const draft = text === undefined && drafts.get(shown.key),
     base = draft ? draft.base : shown.entry;
   openEditor({base}, title(shown.key), text ?? (draft ? draft.text : base ? asText(base) : ''));
@@ -296,10 +302,22 @@ function expiries(base) {
 
 const editedKey = () => (shown.edit.isNew ? toKey($('edit-key').value) : shown.key);
 
+// confirmBroken reports whether the user wants to save a value that the JSON parser rejects for this reason.
+async function confirmBroken(reason) {
+  const content = [
+    el('p', {}, 'The current value is valid JSON, but yours is not. Programs that read this key may fail.'),
+    warning(reason),
+  ];
+  return (await ask('Save invalid JSON?', content, 'Keep editing', 'Save anyway')) === 'Save anyway';
+}
+
 async function save(over = shown.edit.base) {
   const edited = shown.edit,
     key = editedKey(),
     text = $('edit-value').value;
+  const reason = brokenJSON(over, {value: text});
+  if (reason && !(await confirmBroken(reason))) return $('edit-value')?.focus();
+  if (shown.edit !== edited) return; // the browser has navigated while the dialog was open
   const body =
     over && isJSON(over) && isJSON({value: text}) && compact(over.value) === over.value
       ? compact(text) // as before

@@ -1,0 +1,112 @@
+//go:build long
+
+package console
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+)
+
+func TestConsoleBrokenJSON(t *testing.T) {
+	t.Parallel()
+	const valid, broken = `{"a":1,"b":2}`, `{"a": 1, "b": 2,}`
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("config", valid)
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#keys/config")
+	answer := func(button string) {
+		t.Helper()
+		b.waitForText("#ask .warning", "position 16")
+		b.checkDialogButtons("Keep editing, Save anyway")
+		member.Get("config", valid)
+		b.click("#ask button", button)
+	}
+
+	b.click("#value button", "Edit")
+	b.fill("#edit-value", broken)
+	b.press(kb.Enter, chromedp.ModifierCtrl)
+	answer("Keep editing")
+	b.waitFor("document.activeElement.value === " + quote(broken))
+	b.click("#editor button", "Save")
+	answer("Save anyway")
+	b.waitForText("#content", broken)
+	member.Get("config", broken)
+
+	// An undo or a restored version can also break the value.
+	member.Put("config", valid)
+	b.waitForText(".facts", "written 3 times")
+	b.click("#undo", "Undo changes")
+	b.waitForText("#undo-plan .warning", "config will no longer be valid JSON")
+	b.click("#ask button", "Cancel")
+	b.click(".history button", "Restore")
+	b.click("#editor button", "Save")
+	answer("Keep editing")
+	b.click("#editor button", "Cancel")
+
+	// After a conflict, the value that is overwritten counts, not the one that was edited.
+	b.click("button", "New key")
+	b.fill("#edit-key", "config")
+	b.fill("#edit-value", broken)
+	b.click("#editor button", "Save")
+	b.click("#conflict button", "Overwrite theirs")
+	answer("Save anyway")
+	b.waitForText("#content", broken)
+}
+
+func TestConsoleBinaryValues(t *testing.T) {
+	t.Parallel()
+	const html = "<img src=x>"
+	const pod = "k8s\x00\n\t\n\x02v1\x12\x03Pod\x12\x0b" + html + "\x1a\x07Zürich\x12\n"
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("pod", "text")
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#keys/pod")
+	b.waitForText("#value button", "Edit")
+
+	member.Put("pod", pod+"nginx:1.26") // binary, although it is valid UTF-8
+	b.waitForText("#content", "k8s\nPod\n"+html+"\nZürich\nnginx:1.26")
+	b.waitForText("#value", "Not plain text")
+	b.shortcut("e")
+	if b.eval("document.querySelectorAll('#editor, .history button, main img').length") != "0" {
+		t.Error("a binary value can be edited, or was interpreted as HTML")
+	}
+
+	member.Put("pod", pod+"nginx:1.26\xff")
+	member.Put("pod", pod+"nginx:1.27\xff")
+	b.waitForText(".history", "Only unreadable bytes differ")
+	b.waitForText(".history ins", "nginx:1.27")
+	b.click(".formats label", "Hex")
+	b.waitForText("#content", "6b 38 73 00")
+
+	b.click("#undo", "Undo changes")
+	b.waitForText("#undo-plan del", "nginx:1.27")
+	b.waitForText("#undo-plan ins", "nginx:1.26")
+	b.click("#ask button", "Undo")
+	b.waitForText(".facts", "written 5 times")
+	member.Get("pod", pod+"nginx:1.26\xff")
+}
+
+func TestConsoleDifferences(t *testing.T) {
+	t.Parallel()
+	b := fakeConsole(t, "small", 1280, 800)
+	b.eval("import('/ui/formats.js').then(formats => window.diff = formats.diff), true")
+	b.waitFor("window.diff")
+	for _, row := range []struct{ before, after, want string }{ // the values are JavaScript expressions
+		{`'{"a":1}'`, `'{ "a" : 1 }'`, "Only the formatting differs"},
+		{`'{"a":1}'`, `'{"a":1,"b":2}'`, `"b": 2`},
+		{`'{"a":1,"b":2}'`, `'{\n  "a": 1\n  "b": 2\n}'`, `"a": 1,|"a": 1`},
+		{`'{"a":"x","b":2}'`, `'{\n  "a": "x,\n  "b": 2\n}'`, `"a": "x",|"a": "x,`},
+		{`'{"a":1}'`, `'one, two'`, `{"a":1}|one, two`},
+		{`'\0abc'`, `'\0abc'`, "Written again with the same value"},
+		{`'abc\0'.repeat(1e3) + 'old'`, `'abc\0'.repeat(1e3) + 'new'`, "old|new"},
+		{`'abc\0'.repeat(1e5)`, `'abc\0'.repeat(2e5)`, "Only the strings in the first 64 KiB are compared"},
+	} {
+		js := fmt.Sprintf("diff({value: %s}, {value: %s}).map(e => e.textContent).join('|')", row.before, row.after)
+		if got := b.eval(js); got != row.want {
+			t.Errorf("%s to %s: got %q, want %q", row.before, row.after, got, row.want)
+		}
+	}
+}
