@@ -511,3 +511,23 @@ func TestImportWithForeignLease(t *testing.T) {
 		t.Error(a.Body)
 	}
 }
+
+func TestHintsRevealOnlyReadableKeys(t *testing.T) {
+	handler, b := newSecured(t, zap.NewNop())
+	onlyB := kv.Rights{Grants: []kv.Grant{{Prefix: "b", End: "b\x00"}}}
+	b.do(put("/a/2", "classified"), put("a/folder/1", "mine"),
+		kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "one", Hash: sha256.Sum256([]byte("s")), Rights: onlyB}})
+	addr := serveTest(t, handler)
+	for _, x := range []struct{ credentials, key, hint string }{
+		{asRoot, "a/2", "leading slash"},
+		{asApp, "a/2", "create it"},
+		{asApp, "a/folder", "is a folder"},
+		{asRoot, "b", "is a folder"},
+		{"Authorization: Bearer ptn_one_s\r\n", "b", "create it"},
+	} {
+		a := rawhttp.Exchange(t, addr, "GET", "/v1/kv/"+x.key, x.credentials, "")
+		if a.Status != http.StatusNotFound || !strings.Contains(a.Body, x.hint) {
+			t.Errorf("%q: %d %s", x, a.Status, a.Body)
+		}
+	}
+}

@@ -6,8 +6,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"pontoon/internal/base/errs"
@@ -26,12 +28,45 @@ func (c *Call) getKey() error {
 		return c.keyHistory(key)
 	}
 	e, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (record.Entry, int64, error) {
-		return c.api.backend.Get(ctx, key, o)
+		e, revision, err := c.api.backend.Get(ctx, key, o)
+		if errors.Is(err, errs.KeyNotFound) && !c.opt.has(optRevision|optPreferWait) {
+			err = &errs.Error{Err: err, Hint: c.missingKeyHint(ctx, key)}
+		}
+		return e, revision, err
 	})
 	if err != nil {
 		return err
 	}
 	return c.WriteEntry(http.StatusOK, &e, revision)
+}
+
+// missingKeyHint returns a hint if key is a folder or lacks its leading slash, and otherwise "". It considers only what
+// the client may read. Misses are common, so it does just two lookups in the local data, and does not ask the leader.
+func (c *Call) missingKeyHint(ctx context.Context, key string) (hint string) {
+	withSlash := "/" + key
+	folder := strings.TrimSuffix(key, "/") + "/"
+	mayGet := c.req.HasAllRights() || c.req.MayRead(record.SingleKey(withSlash))
+	mayList := c.req.HasAllRights() || c.req.MayRead(record.Prefix(folder))
+
+	// If this read fails, the client gets the usual hint.
+	_ = c.api.backend.Read(ctx, frontend.ReadOptions{Stale: true}, false, func(v *kv.View) error {
+		switch {
+		case mayGet && hasKeys(v, record.SingleKey(withSlash)):
+			hint = "there is such a key with a leading slash; its path is /v1/kv/" + url.PathEscape(withSlash)
+		case mayList && hasKeys(v, record.Prefix(folder)):
+			hint = "this is a folder; list its keys with GET /v1/kv?prefix=" + url.QueryEscape(folder)
+		}
+		return nil
+	})
+	return hint
+}
+
+func hasKeys(v *kv.View, span record.Span) (found bool) {
+	v.Ascend(span, func(record.Entry) bool {
+		found = true
+		return false
+	})
+	return found
 }
 
 // ParseGet returns the key that a GET request asks for.
