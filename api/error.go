@@ -28,10 +28,14 @@ type Error struct {
 	Applied *Imported `json:"applied,omitempty"`
 }
 
-// Error returns the title and the detail.
+// Error returns the detail of an error from a member, because it says all that the title does. Other errors, which have
+// no Type, need both.
 func (e *Error) Error() string {
-	if e.Detail == "" {
+	switch {
+	case e.Detail == "":
 		return e.Title
+	case e.Type != "":
+		return e.Detail
 	}
 	return e.Title + ": " + e.Detail
 }

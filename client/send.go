@@ -221,7 +221,7 @@ func sleep(ctx context.Context, d time.Duration) {
 // connectionError wraps an error of the connection, as opposed to an error response.
 type connectionError struct{ error }
 
-var errNoResponse = errors.New("the member is not responding")
+var errNoResponse = errors.New("timed out")
 
 // attempt sends the request to one member. It stops waiting when neither side has made progress for
 // some time.
@@ -283,6 +283,9 @@ func noResponseError(ctx context.Context, endpoint string, broken connectionErro
 	err := broken.error
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
+	}
+	if op, is := errors.AsType[*net.OpError](err); is && op.Op == "dial" { // its text would repeat the address
+		err = fmt.Errorf("dial: %w", op.Err)
 	}
 
 	e := &Error{

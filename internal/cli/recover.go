@@ -62,13 +62,21 @@ See "Go back to etcd" in docs/move-from-etcd.md.`,
 		default:
 			err = forceNewCluster(c, config.LocateData(dir), id)
 		}
-		if errors.Is(err, storage.ErrDamaged) {
-			return fmt.Errorf("%w; without --backup-dir, the member keeps its backups in %s",
-				err, defaultBackupDir(dir))
-		}
-		return err
+		return explainRecoverError(err, dir)
 	})
 	return c
+}
+
+// explainRecoverError adapts an error that is worded for a starting member. err may be nil.
+func explainRecoverError(err error, dir string) error {
+	if err == nil {
+		return nil
+	}
+	text := strings.ReplaceAll(err.Error(), storage.ErrRefused.Error()+": ", "")
+	if errors.Is(err, storage.ErrDamaged) {
+		text += "; without --backup-dir, the member keeps its backups in " + defaultBackupDir(dir)
+	}
+	return errors.New(text)
 }
 
 func defaultBackupDir(dir string) string {

@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"sync"
@@ -274,7 +275,7 @@ func (r *Reporter) getStatus(ctx context.Context, id uint64, path string) (st ap
 		return st, errs.MemberNotFound
 	}
 	if err := r.getPeer(ctx, types.ID(id), path, &st); err != nil {
-		return st, fmt.Errorf("%w: %w", errs.MemberUnreachable, err)
+		return st, &errs.Error{Err: errors.Join(errs.MemberUnreachable, err), Detail: err.Error()}
 	}
 	return st, nil
 }
