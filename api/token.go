@@ -8,7 +8,7 @@ type Token struct {
 	Grants  []Grant  `json:"grants"`
 	Roles   []string `json:"roles,omitempty"` // of an etcd user; their grants are included in Grants
 	Cluster bool     `json:"cluster"`         // may change members and leadership
-	Tokens  bool     `json:"tokens"`          // may create and delete tokens that have no more rights than itself
+	Tokens  bool     `json:"tokens"`          // may manage tokens that have no more rights than itself
 	// TTL counts from the creation of the token, or of its latest secret. A token without a TTL does not expire.
 	TTL string `json:"ttl,omitempty"`
 
@@ -23,12 +23,21 @@ type Token struct {
 
 // TokenUpdate is the body of POST /v1/tokens/{name}.
 type TokenUpdate struct {
+	Rights *Rights `json:"rights,omitempty"` // replaces all rights; nil keeps them
+
 	// NewSecret replaces the secret. The previous one remains valid for Overlap, a duration; by default,
 	// it becomes invalid immediately.
 	NewSecret bool   `json:"new_secret,omitempty"`
 	Overlap   string `json:"overlap,omitempty"`
 	MaxBytes  *int64 `json:"max_bytes,omitempty"` // nil keeps the current limit, and 0 removes it
 	MaxKeys   *int64 `json:"max_keys,omitempty"`
+}
+
+// Rights are the new rights in a TokenUpdate. The fields have the same meaning as in Token.
+type Rights struct {
+	Grants  []Grant `json:"grants,omitempty"`
+	Cluster bool    `json:"cluster,omitempty"`
+	Tokens  bool    `json:"tokens,omitempty"`
 }
 
 // Grant gives access to the keys that start with Prefix.

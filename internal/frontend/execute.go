@@ -74,6 +74,11 @@ var rejections = map[kv.Refusal]error{
 		Err:    errs.BadRequest,
 		Detail: "a token with a quota cannot have a password or roles",
 	},
+	kv.RefusedUserRights: &errs.Error{
+		Err:    errs.BadRequest,
+		Detail: "cannot replace the rights of a user, because they come from its roles",
+		Hint:   "change them with etcdctl user and etcdctl role",
+	},
 	kv.RefusedQuota: errs.QuotaExceeded,
 }
 

@@ -44,15 +44,30 @@ func (r *Request) Authorize(right access.Right) error {
 	return r.Caller.Authorize(right, r.WithDeadline)
 }
 
-// CheckRead is like access.Caller.CheckRead. A user may have received the right a moment ago through another member, so
-// this member catches up before it rejects the request.
+// CheckRead is like access.Caller.CheckRead. A token may have received the right a moment ago through another member,
+// so this member catches up before it rejects the request.
 func (r *Request) CheckRead(spans ...record.Span) error {
-	if r.Token.User && !r.MayRead(spans...) {
-		if err := r.Wait(r.Access.Tokens.FreshTokens); err != nil {
-			return err
-		}
+	if r.Caller.CheckRead(spans...) == nil {
+		return nil
+	}
+	if err := r.Wait(r.Access.Tokens.FreshTokens); err != nil {
+		return err
 	}
 	return r.Caller.CheckRead(spans...)
+}
+
+// CheckCanWrite rejects a client that may not write any keys. Like CheckRead, it catches up before it does so.
+func (r *Request) CheckCanWrite() error {
+	if r.CanWrite() {
+		return nil
+	}
+	if err := r.Read(r.Access.Tokens.FreshTokens); err != nil {
+		return err
+	}
+	if !r.CanWrite() {
+		return r.MissingRight(access.ForKeys)
+	}
+	return nil
 }
 
 // WithDeadline returns the context for a wait on the store.
@@ -134,7 +149,7 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 	}
 	err = r.Wait(func(ctx context.Context) (err error) {
 		res, err = r.proposeSigned(ctx, propose, command)
-		if errors.Is(err, errs.Forbidden) && r.Token.User { // as in CheckRead
+		if errors.Is(err, errs.Forbidden) && !r.HasAllRights() { // as in CheckRead
 			if err = r.Access.Tokens.FreshTokens(ctx); err == nil {
 				res, err = r.proposeSigned(ctx, propose, command)
 			}

@@ -125,14 +125,15 @@ var (
 	Unauthenticated = New(api.CodeUnauthenticated, "Unauthenticated", "the request is not authenticated",
 		"send a token in the header Authorization: Bearer; pontoon token prints the root token")
 	Forbidden = New(api.CodeForbidden, "Forbidden", "the token lacks the right",
-		"GET /v1/whoami shows the rights of this token; use another one, or ask an administrator for one (POST /v1/tokens)")
+		"GET /v1/whoami shows the rights of this token; "+
+			"use another one, or ask an administrator for the right (POST /v1/tokens/NAME)")
 	Unprotected = New(api.CodeBadRequest, "Authentication would be lost",
 		"the source required authentication, but this cluster would serve the keys to everyone",
 		"enable authentication first (--secret-file without --insecure, a first token, or etcdctl auth enable) "+
 			"and do not let the token anonymous read all keys, "+
 			"or accept this with allow_anonymous=true")
 	TokenExists = New(api.CodeTokenExists, "Token exists", "a token with this name already exists",
-		"choose another name, or delete the existing token first")
+		"choose another name, or change the existing token (POST /v1/tokens/NAME)")
 	TokenNotFound = New(api.CodeTokenNotFound, "Token not found", "no token has this name",
 		"GET /v1/tokens lists all tokens")
 	TooManyTokens = New(api.CodeBadRequest, "Too many tokens", "the cluster has reached its limit of 10,000 tokens or 12 MiB of tokens",

@@ -152,6 +152,7 @@ func TestGoldenBatch(t *testing.T) {
 		"batch-v1-update.hex": {Commands: []Command{
 			{Op: OpUpdateToken, Key: "app", Update: &Update{
 				Hash: [32]byte{31: 7}, Overlap: time.Hour, MaxBytes: new(int64(1 << 40)), MaxKeys: new(int64(0)),
+				Rights: &Rights{Grants: []Grant{{Prefix: "a/", Write: true}, {Prefix: "b/"}}, Tokens: true},
 			}},
 			{Op: OpUpdateToken, Key: "app", Update: &Update{}},
 		}},

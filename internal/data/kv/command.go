@@ -241,6 +241,7 @@ const (
 	RefusedTooManyGrants    Refusal = 15 // the user or role would exceed MaxRoles, MaxRoleGrants or MaxTokenSize
 	RefusedUserQuota        Refusal = 16 // a token cannot both be a user and have Limits
 	RefusedLeaseExists      Refusal = 17 // a lease with this ID already exists
+	RefusedUserRights       Refusal = 18 // the rights of a user change only through its roles
 )
 
 // Result is the result of one Command.

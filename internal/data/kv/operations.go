@@ -227,7 +227,7 @@ var operations = [...]operation{
 		fields:   []field{fieldKey, fieldUpdate},
 		validate: validateUpdateToken,
 		allowed:  (*State).mayUpdateToken,
-		grows:    never,
+		grows:    never, // rights must be revocable in a full store; MaxTokenBytes limits the growth
 		estimate: noKeysOrLeases,
 		execute:  (*State).updateToken,
 		subject:  tokenSubject,

@@ -73,7 +73,7 @@ func (u *usages) update(key string, before, after *record.Entry) {
 	}
 }
 
-// countUsage updates which prefixes are counted, after the limits of a token have changed. It scans
+// countUsage updates which prefixes are counted, after the limits or rights of a token have changed. It scans
 // only the prefixes that were not counted before.
 func (s *State) countUsage() {
 	next := usages{of: map[string]Usage{}}

@@ -12,7 +12,7 @@ import (
 type Rights struct {
 	Grants  []Grant
 	Cluster bool // change members and transfer leadership
-	Tokens  bool // create and delete tokens that have no more rights than these
+	Tokens  bool // create, update and delete tokens that have no more rights than these
 }
 
 // Grant permits reading the keys that start with Prefix and, if Write is set, also changing them.
@@ -63,6 +63,11 @@ func (r *Rights) Allows(span record.Span, write bool) bool {
 		}
 		from = end
 	}
+}
+
+// AllowsReading reports whether the grants permit reading all keys in the spans.
+func (r *Rights) AllowsReading(spans []record.Span) bool {
+	return !slices.ContainsFunc(spans, func(s record.Span) bool { return !r.Allows(s, false) })
 }
 
 // CanWrite reports whether the grants permit writing any keys at all.
@@ -119,7 +124,7 @@ func (r *Rights) Includes(other *Rights) bool {
 // Allowed reports whether the sender of the command, Command.By, has the required rights. This is
 // the only place that checks the rights for changes. It is called before a command is proposed, to
 // refuse it early, and again when it is applied, because the token may have been deleted, or its
-// secret replaced, in the meantime.
+// secret or rights replaced, in the meantime.
 func (s *State) Allowed(c *Command) bool {
 	switch c.By {
 	case "":
@@ -177,16 +182,24 @@ func (s *State) mayControlLease(sender Token, c *Command) bool {
 }
 
 func (s *State) mayCreateToken(sender Token, c *Command) bool {
+	return mayGiveRights(&sender, c.Token.Name, &c.Token.Rights)
+}
+
+// mayGiveRights reports whether the sender may give the rights to the new or existing token with this name.
+func mayGiveRights(sender *Token, name string, r *Rights) bool {
 	if sender.IsAdmin() {
 		return true
 	}
-	if sender.TTL != 0 { // the new token could outlive the sender
+	if sender.TTL != 0 { // the other token could outlive the sender
 		return false
 	}
-	if sender.hasLimits() { // the new token takes space itself, and has a quota of its own
+	if sender.hasLimits() { // a new token has a quota of its own, and other prefixes have a different usage
 		return false
 	}
-	return sender.Rights.Tokens && sender.Rights.Includes(&c.Token.Rights)
+	if name == AnonymousName { // everyone would get the rights
+		return false
+	}
+	return sender.Rights.Tokens && sender.Rights.Includes(r)
 }
 
 // mayUpdateToken has the restrictions of mayCreateToken, because a new secret for another token is equivalent to a new
@@ -195,7 +208,10 @@ func (s *State) mayUpdateToken(sender Token, c *Command) bool {
 	if sender.TTL != 0 {
 		return false
 	}
-	keepsOwnQuota := c.Key == sender.Name && c.Update.applyTo(sender.Limits) == sender.Limits
+	if r := c.Update.Rights; r != nil && !mayGiveRights(&sender, c.Key, r) {
+		return false
+	}
+	keepsOwnQuota := c.Key == sender.Name && c.Update.applyTo(sender).Limits == sender.Limits
 	if sender.hasLimits() && !keepsOwnQuota {
 		return false
 	}
@@ -205,7 +221,7 @@ func (s *State) mayUpdateToken(sender Token, c *Command) bool {
 func (s *State) mayDeleteToken(sender Token, c *Command) bool { return s.mayManage(&sender, c.Key) }
 
 // mayManage reports whether t may change or delete the named token. Only an admin may manage a user, because the user
-// may be granted any right later.
+// gains every right that one of its roles is granted later.
 func (s *State) mayManage(t *Token, name string) bool {
 	old, _ := s.Token(name)
 	if old.User && !t.IsAdmin() {

@@ -44,7 +44,7 @@ type Token struct {
 	Usage         Usage // of the prefixes that it may write; 0 without Limits
 
 	// User is set for a token that etcd's Auth service has created or changed (see user.go). Only such a token has the
-	// fields below, and only its rights can change.
+	// fields below.
 	User   bool
 	Roles  []string // sorted; State.Token adds their grants to Rights
 	Salt   string   // if it is not empty, the secret is derived from a password
@@ -96,14 +96,19 @@ func (t *Token) HasSecret(sum [32]byte) bool {
 func (t *Token) code(c *codec.Coder) {
 	c.String(&t.Name)
 	c.Fixed(t.Hash[:])
-	codec.List(c, &t.Rights.Grants, func(g *Grant) {
+	t.Rights.code(c)
+	c.Duration(&t.TTL, MaxTTL)
+	c.String(&t.Principal)
+}
+
+// code omits the fields that only the grants of roles have (see Token.codeUser).
+func (r *Rights) code(c *codec.Coder) {
+	codec.List(c, &r.Grants, func(g *Grant) {
 		c.String(&g.Prefix)
 		c.Bool(&g.Write)
 	})
-	c.Bool(&t.Rights.Cluster)
-	c.Bool(&t.Rights.Tokens)
-	c.Duration(&t.TTL, MaxTTL)
-	c.String(&t.Principal)
+	c.Bool(&r.Cluster)
+	c.Bool(&r.Tokens)
 }
 
 // tokens are all tokens of a state.
@@ -245,17 +250,28 @@ type Update struct {
 	Overlap time.Duration
 	// MaxBytes and MaxKeys replace the fields of Token.Limits. Nil keeps the current limit.
 	MaxBytes, MaxKeys *int64
+	// Rights replaces Token.Rights. Nil keeps the current rights.
+	Rights *Rights
 }
 
-// applyTo returns the limits after the update.
-func (u *Update) applyTo(l Limits) Limits {
+// Validate checks that a token with this name can have the new rights and limits.
+func (u *Update) Validate(name string) error {
+	updated := u.applyTo(Token{Name: name})
+	return updated.Validate()
+}
+
+// applyTo returns t with the new rights and limits.
+func (u *Update) applyTo(t Token) Token {
+	if u.Rights != nil {
+		t.Rights = *u.Rights
+	}
 	if u.MaxBytes != nil {
-		l.Bytes = *u.MaxBytes
+		t.Limits.Bytes = *u.MaxBytes
 	}
 	if u.MaxKeys != nil {
-		l.Keys = *u.MaxKeys
+		t.Limits.Keys = *u.MaxKeys
 	}
-	return l
+	return t
 }
 
 func (u *Update) code(c *codec.Coder) {
@@ -266,24 +282,35 @@ func (u *Update) code(c *codec.Coder) {
 			codec.Number(c, *limit)
 		}
 	}
+	if codec.Present(c, &u.Rights) {
+		u.Rights.code(c)
+	}
+}
+
+// checkUpdate returns the reason to refuse an OpUpdateToken that would result in this token, or NotRefused.
+func (s *State) checkUpdate(c *Command, updated *Token) Refusal {
+	switch {
+	case updated.User && updated.hasLimits():
+		return RefusedUserQuota
+	case updated.User && c.Update.Rights != nil: // the user would keep the rights of its roles
+		return RefusedUserRights
+	case !updated.IsAdmin() && s.isLastAdmin(c.By, c.Key):
+		return RefusedLastToken
+	}
+	return s.tokens.checkSpace(updated)
 }
 
 func (s *State) updateToken(c *Command, index uint64) Result {
 	u := c.Update
-	setsLimits := u.applyTo(Limits{}) != Limits{}
-	if setsLimits {
-		if old, _ := s.Token(c.Key); old.User {
-			return s.refuse(RefusedUserQuota)
-		}
-		if s.isLastAdmin(c.By, c.Key) {
-			return s.refuse(RefusedLastToken)
-		}
-	}
-
-	t, ok := s.tokens.drop(c.Key)
+	t, ok := s.tokens.byName.Get(c.Key)
 	if !ok {
 		return Result{Revision: s.revision}
 	}
+	t.Token = u.applyTo(t.Token)
+	if why := s.checkUpdate(c, &t.Token); why != NotRefused {
+		return s.refuse(why)
+	}
+
 	if u.Hash != [32]byte{} {
 		t.dropPrevious()
 		if u.Overlap >= time.Millisecond {
@@ -296,7 +323,7 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 		t.deadline = 0 // the TTL starts over at the next clock advance
 		t.index = index
 	}
-	t.Limits = u.applyTo(t.Limits)
+	s.tokens.drop(c.Key)
 	s.tokens.set(t)
 	s.countUsage()
 	return Result{Revision: s.revision, Existed: true}

@@ -300,3 +300,86 @@ func (m *machine) revocation(t *rapid.T) {
 		}
 	}
 }
+
+func setRights(name string, r Rights) Command {
+	return Command{Op: OpUpdateToken, Key: name, Update: &Update{Rights: &r}}
+}
+
+func writes(prefix string) Rights { return Rights{Grants: []Grant{{Prefix: prefix, Write: true}}} }
+
+func TestWhoMayReplaceRights(t *testing.T) {
+	manager := Rights{Grants: writes("a/").Grants, Tokens: true}
+	for _, c := range []struct {
+		name, sender, target string
+		rights               Rights
+		want                 Refusal
+	}{
+		{"within its rights", "team", "app", writes("a/"), NotRefused},
+		{"reduce itself", "team", "team", Rights{}, NotRefused},
+		{"a prefix that it lacks", "team", "app", writes("b/"), RefusedForbidden},
+		{"a right that it lacks", "team", "app", Rights{Cluster: true}, RefusedForbidden},
+		{"raise itself", "team", "team", AllRights, RefusedForbidden},
+		{"reduce a stronger token", "team", "expiring", Rights{}, RefusedForbidden},
+		{"publish its keys", "team", AnonymousName, writes("a/"), RefusedForbidden},
+		{"without the right tokens", "app", "app", Rights{}, RefusedForbidden},
+		{"with a TTL", "expiring", "app", Rights{}, RefusedForbidden},
+		{"move its own quota", "limited", "limited", writes("a/empty/"), RefusedForbidden},
+		{"a token with a quota", "admin", "limited", writes("b/"), NotRefused},
+		{"the creator of a token", "admin", "team", Rights{}, NotRefused},
+		{"anonymous", "admin", AnonymousName, writes("a/"), NotRefused},
+		{"a user", "admin", "user", writes("a/"), RefusedUserRights},
+		{"reduce the last admin", "admin", "admin", manager, RefusedLastToken},
+		{"keep the last admin", "admin", "admin", AllRights, NotRefused},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := NewState()
+			apply(t, s,
+				auth(AuthChange{Op: AddUser, User: "user"}),
+				createToken("admin", 0, AllRights),
+				createToken("expiring", time.Hour, AllRights),
+				createToken("team", 0, manager),
+				createToken("limited", 0, manager),
+				limit("limited", Limits{Keys: 1}),
+				createToken(AnonymousName, 0, Rights{}),
+			)
+			apply(t, s, by(s, "team", createToken("app", 0, writes("a/app/"))))
+			want := s.Tokens()
+			for i := range want {
+				if want[i].Name == c.target && c.want == NotRefused {
+					want[i].Rights = c.rights
+				}
+			}
+
+			if r := apply(t, s, by(s, c.sender, setRights(c.target, c.rights)))[0]; r.Refused != c.want {
+				t.Errorf("refused %d, want %d", r.Refused, c.want)
+			}
+			if got := s.Tokens(); !reflect.DeepEqual(got, want) {
+				t.Errorf("the tokens are\n%+v\nwant\n%+v", got, want)
+			}
+		})
+	}
+}
+
+// A token keeps its leases and its quota, but both are subject to the new rights.
+func TestReplacedRightsApplyToLeasesAndQuota(t *testing.T) {
+	s := NewState()
+	apply(t, s, createToken("app", 0, writes("a/1")), limit("app", Limits{Keys: 2}), put("b/1", ""), put("b/2", ""))
+	renew := by(s, "app", Command{Op: OpKeepAlive, Lease: 1})
+	for i, step := range []struct {
+		command Command
+		want    Refusal
+	}{
+		{by(s, "app", grant(time.Minute, 0)), NotRefused},
+		{by(s, "app", putLease("a/1", 1)), NotRefused},
+		{setRights("app", writes("a/")), NotRefused},
+		{renew, NotRefused},
+		{setRights("app", writes("b/")), NotRefused},
+		{renew, RefusedForbidden},
+		{by(s, "app", put("b/1", "x")), NotRefused},
+		{by(s, "app", put("b/3", "")), RefusedQuota},
+	} {
+		if r := apply(t, s, step.command)[0]; r.Refused != step.want {
+			t.Errorf("step %d: refused %d, want %d", i, r.Refused, step.want)
+		}
+	}
+}

@@ -152,8 +152,7 @@ func validateUpdateToken(c Command) error {
 	if c.Update == nil {
 		return errors.New("the update is missing")
 	}
-	limits := c.Update.applyTo(Limits{})
-	return errors.Join(CheckTokenName(c.Key), limits.validate())
+	return c.Update.Validate(c.Key)
 }
 
 func validateDeleteToken(c Command) error { return CheckTokenName(c.Key) }

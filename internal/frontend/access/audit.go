@@ -82,7 +82,7 @@ func (c *Caller) mayHaveChanged(command *kv.Command, err error) bool {
 	case command.Op == kv.OpKeepAlive && command.TTL == 0:
 		return false
 	}
-	return c.CanWrite() || c.Token.Rights.Tokens
+	return c.Token.Rights.CanWrite() || c.Token.Rights.Tokens
 }
 
 // Audit records a requested change: a command with its result, or a call that proposed none. Unless res.Changed is set

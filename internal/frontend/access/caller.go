@@ -74,9 +74,9 @@ type Credentials struct {
 type Caller struct {
 	Credentials
 	Access *Access
-	Token  *kv.Token // nil until Authorize has identified the client
+	Token  *kv.Token // as Authorize found it, and nil before; see also CurrentRights
 
-	used *usedRights // nil unless the token is a user, whose rights can change
+	used *usedRights // nil if HasAllRights, because those rights cannot change
 }
 
 // Rights for keys that a client lacks (see MissingRight).
@@ -115,7 +115,7 @@ func (c *Caller) Authorize(right Right, deadline Deadline) error {
 	}
 
 	c.Token = token
-	if token.User {
+	if !c.HasAllRights() {
 		c.used = &usedRights{right: right}
 	}
 	return c.checkRight(&token.Rights, right)
@@ -141,11 +141,24 @@ func (c *Caller) Known() (principal string, ok bool) {
 // HasAllRights reports whether no right has to be checked.
 func (c *Caller) HasAllRights() bool { return c.Token == root || c.Token == everyone }
 
-// CheckRead rejects a client that may not read all keys in the spans. For a user, it also records the spans, so that
-// StillAllowed rechecks them.
+// CurrentRights returns the client's rights in this member's state, which may have changed since Authorize. A token
+// that was revoked has none.
+func (c *Caller) CurrentRights() *kv.Rights {
+	if c.HasAllRights() {
+		return &c.Token.Rights
+	}
+	now, err := c.lookupToken()
+	if err != nil {
+		return &kv.Rights{}
+	}
+	return &now.Rights
+}
+
+// CheckRead rejects a client that may not read all keys in the spans. It also records the spans, so that StillAllowed
+// rechecks them.
 func (c *Caller) CheckRead(spans ...record.Span) error {
 	if !c.MayRead(spans...) {
-		return c.MissingRight(readKeys)
+		return cmp.Or(c.StillAllowed(), c.MissingRight(readKeys))
 	}
 	c.used.add(spans)
 	return nil
@@ -153,20 +166,12 @@ func (c *Caller) CheckRead(spans ...record.Span) error {
 
 // MayRead reports whether the client's current rights permit reading all keys in the spans.
 func (c *Caller) MayRead(spans ...record.Span) bool {
-	if !c.Token.User && allowsReading(c.Token, spans) {
-		return true
-	}
-	now, err := c.lookupToken()
-	return err == nil && allowsReading(now, spans)
-}
-
-func allowsReading(t *kv.Token, spans []record.Span) bool {
-	return !slices.ContainsFunc(spans, func(s record.Span) bool { return !t.Rights.Allows(s, false) })
+	return len(spans) == 0 || c.CurrentRights().AllowsReading(spans)
 }
 
 // ownsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
 func (c *Caller) ownsLease(l *kv.Lease) bool {
-	return c.HasAllRights() || l.By == c.Token.Principal || c.Token.Rights.Allows(record.Span{}, true)
+	return c.HasAllRights() || l.By == c.Token.Principal || c.CurrentRights().Allows(record.Span{}, true)
 }
 
 // ReadLease returns those of a lease's keys that the client may read. For the lease of another client, it returns
@@ -191,13 +196,14 @@ func (c *Caller) LeaseNotFound() error {
 
 // Readable removes the keys that the client may not read.
 func (c *Caller) Readable(keys []string) []string {
-	denied := func(key string) bool { return !c.Token.Rights.Allows(record.SingleKey(key), false) }
+	rights := c.CurrentRights()
+	denied := func(key string) bool { return !rights.Allows(record.SingleKey(key), false) }
 	return slices.DeleteFunc(keys, denied)
 }
 
 // CanWrite reports whether the client may write any keys at all.
 func (c *Caller) CanWrite() bool {
-	return c.Token.Rights.CanWrite()
+	return c.CurrentRights().CanWrite()
 }
 
 // MissingRight returns the error for a client without a right. A client without a token is asked for one.
@@ -208,7 +214,7 @@ func (c *Caller) MissingRight(right string) error {
 	e := &errs.Error{Err: errs.Forbidden, Detail: "the token " + c.Token.Name + " lacks the right " + right}
 	if right == ForKeys || right == readKeys {
 		e.Hint = "this token can " + describe(c.Token.Rights.Grants) +
-			"; use another one, or ask an administrator for one (POST /v1/tokens)"
+			"; use another one, or ask an administrator for the right (POST /v1/tokens/NAME)"
 	}
 	return e
 }

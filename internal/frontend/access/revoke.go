@@ -51,8 +51,8 @@ func (c *Caller) StillAllowed() error {
 		return ErrUnknownToken
 	case c.used == nil:
 		return nil
-	case !allowsReading(now, c.used.add(nil)):
-		return &errs.Error{Err: errs.Forbidden, Detail: "the user " + now.Name + " has lost the right " + readKeys}
+	case !now.Rights.AllowsReading(c.used.add(nil)):
+		return &errs.Error{Err: errs.Forbidden, Detail: "the token " + now.Name + " has lost the right " + readKeys}
 	}
 	return c.checkRight(&now.Rights, c.used.right)
 }

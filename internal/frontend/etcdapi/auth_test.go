@@ -43,8 +43,23 @@ func (n *testNode) reader(t *testing.T, prefixes ...string) *clientv3.Client {
 func TestReducedRightEndsWatches(t *testing.T) {
 	t.Parallel()
 	n := serve(t)
+	revoke := kv.AuthChange{Op: kv.RevokePermission, Role: "r", Grant: kv.Grant{Prefix: "lost/"}}
+	checkWatchesAfter(t, n, n.reader(t, "lost/", "kept/"), kv.Command{Op: kv.OpAuth, Auth: &revoke})
+}
+
+func TestReplacedRightsEndWatches(t *testing.T) {
+	t.Parallel()
+	n := serve(t)
+	password := n.token(t, "app", kv.Rights{Grants: []kv.Grant{{Prefix: "lost/"}, {Prefix: "kept/"}}})
+	c := n.dial(t, clientv3.Config{Username: "app", Password: password})
+	update := kv.Update{Rights: &kv.Rights{Grants: []kv.Grant{{Prefix: "kept/"}, {Prefix: "new/"}}}}
+	checkWatchesAfter(t, n, c, kv.Command{Op: kv.OpUpdateToken, Key: "app", Update: &update})
+}
+
+// checkWatchesAfter checks that the command ends the client's watches of lost/, but not those of kept/.
+func checkWatchesAfter(t *testing.T, n *testNode, c *clientv3.Client, reduce kv.Command) {
 	n.put(t, "lost/leader", "")
-	c, ctx := n.reader(t, "lost/", "kept/"), t.Context()
+	ctx := t.Context()
 	stream, err := pb.NewWatchClient(c.ActiveConnection()).Watch(ctx)
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +79,7 @@ func TestReducedRightEndsWatches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.changeAuth(t, kv.AuthChange{Op: kv.RevokePermission, Role: "r", Grant: kv.Grant{Prefix: "lost/"}})
+	n.do(t, reduce)
 	n.put(t, "lost/busy", "secret", "lost/leader", "secret")
 	for range 2 {
 		if r, err := stream.Recv(); !strings.Contains(r.GetCancelReason(), "permission denied") || !r.Canceled || r.WatchId == 2 {

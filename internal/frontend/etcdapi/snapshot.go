@@ -46,7 +46,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if err != nil {
 		return err
 	}
-	if state.AuthRevision() > 0 && !c.Token.Rights.Includes(&kv.AllRights) { // the snapshot contains password hashes
+	if state.AuthRevision() > 0 && !c.CurrentRights().Includes(&kv.AllRights) { // the snapshot contains password hashes
 		return errs.Forbidden
 	}
 
@@ -55,7 +55,9 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 			"as an administrator; to use snapshots with etcd, add the user root with the role root")
 	}
 
-	pinned, pin := frontend.PinBackup(ctx, s.node, &s.limits, func() { disconnect(ctx) })
+	allowed, stop := c.UntilRevoked(ctx, nil)
+	defer stop()
+	pinned, pin := frontend.PinBackup(allowed, s.node, &s.limits, func() { disconnect(ctx) })
 	defer pin.Release()
 	file, err := etcdsnap.New(state, s.access.AlwaysAuthenticates(), func() error { return context.Cause(pinned) })
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/history"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -276,7 +277,7 @@ func (ws *watchStream) sendEvents() {
 	progress := time.NewTicker(ws.s.progressEvery)
 	defer progress.Stop()
 	var recheck <-chan time.Time
-	if ws.c.Token.User {
+	if !ws.c.HasAllRights() {
 		recheck = time.Tick(time.Second)
 	}
 	// The queues pin old data as long as any watch is behind, even if the client reads each message quickly.
@@ -438,7 +439,7 @@ func (ws *watchStream) readHistory(w *oneWatch) (history.History, error) {
 func (ws *watchStream) deliver(w *oneWatch) bool {
 	m := &ws.mu.message
 	defer m.unload()
-	if ws.endIfForbidden(w) {
+	if ws.endIfForbidden(w, ws.c.CurrentRights()) {
 		return false
 	}
 	ws.s.setHeader(m.Header, w.cursor.Delivered())
@@ -453,8 +454,8 @@ func (ws *watchStream) deliver(w *oneWatch) bool {
 
 // endIfForbidden cancels a watch whose client has lost the right to read its keys, and reports whether it did. Other
 // watches on the stream continue.
-func (ws *watchStream) endIfForbidden(w *oneWatch) bool {
-	forbidden := !ws.c.MayRead(w.filter.Spans...)
+func (ws *watchStream) endIfForbidden(w *oneWatch, rights *kv.Rights) bool {
+	forbidden := !rights.AllowsReading(w.filter.Spans)
 	if forbidden {
 		ws.end(w, &pb.WatchResponse{Header: ws.s.header(0), CancelReason: rpctypes.ErrGRPCPermissionDenied.Error()})
 	}
@@ -464,8 +465,9 @@ func (ws *watchStream) endIfForbidden(w *oneWatch) bool {
 func (ws *watchStream) endAllForbidden() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
+	rights := ws.c.CurrentRights()
 	for _, w := range ws.mu.watches {
-		ws.endIfForbidden(w)
+		ws.endIfForbidden(w, rights)
 	}
 }
 

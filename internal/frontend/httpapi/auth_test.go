@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/api"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
@@ -41,6 +42,12 @@ type securedReference struct {
 }
 
 func (b *securedReference) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	b.RLock()
+	mayPropose := b.State.MayPropose(c)
+	b.RUnlock()
+	if !mayPropose {
+		return kv.Result{}, errs.Forbidden
+	}
 	if f := b.delayed; f != nil {
 		b.delayed = nil
 		f()

@@ -165,7 +165,11 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 		return body, nil
 	}
 
-	r := kvjson.NewReader(body)
+	return body, readFields(kvjson.NewReader(body), fields, required)
+}
+
+// readFields reads the next JSON object into fields. required names a field that must be present, unless it is empty.
+func readFields(r *kvjson.Reader, fields map[string]any, required string) error {
 	seen, err := r.Object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
 		switch into := fields[name].(type) {
 		case *uint64:
@@ -186,16 +190,18 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 			*into = &n
 		case *[]kv.Grant:
 			err = r.Array(func(int) error { return readGrant(r, into) })
+		case **kv.Rights: // stays nil if the field is missing
+			*into, err = readRights(r)
 		}
 		return err
 	})
 	if err != nil {
-		return body, err
+		return err
 	}
 	if required != "" && seen.Count(required) == 0 {
-		return body, r.Invalid("missing field " + required)
+		return r.Invalid("missing field " + required)
 	}
-	return body, nil
+	return nil
 }
 
 // drain reads the rest of the body, as long as it keeps arriving. A client that is still sending may otherwise never

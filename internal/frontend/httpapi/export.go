@@ -66,6 +66,10 @@ func (c *Call) export() error {
 		if err := c.req.StillAllowed(); err != nil {
 			return err
 		}
+		content, err := c.exportContent()
+		if err != nil {
+			return err
+		}
 		release()
 		pinned, pin := frontend.PinBackup(context.Background(), c.api.backend, &c.api.limits, c.interruptWrite)
 		c.pin = pin
@@ -81,7 +85,7 @@ func (c *Call) export() error {
 			}
 			return cmp.Or(p.err, context.Cause(pinned))
 		}
-		end, err = c.exportContent().Walk(v, sendToken, sendEntry)
+		end, err = content.Walk(v, sendToken, sendEntry)
 		if err != nil {
 			return err
 		}
@@ -90,17 +94,20 @@ func (c *Call) export() error {
 	return c.endExport(p, end, err)
 }
 
-// exportContent returns what the request selects.
-func (c *Call) exportContent() backupfile.Export {
+// exportContent returns what the request selects. It fails if the client has lost the right to export tokens.
+func (c *Call) exportContent() (backupfile.Export, error) {
 	content := backupfile.Export{
 		Span:         c.opt.span,
 		KeysOnly:     c.opt.isOn(optKeys),
 		AuthRequired: c.req.Access.AlwaysAuthenticates(),
 	}
 	if c.opt.isOn(optTokens) {
-		content.Tokens = &c.req.Token.Rights
+		content.Tokens = c.req.CurrentRights()
+		if !content.Tokens.Tokens {
+			return content, c.req.MissingRight("tokens")
+		}
 	}
-	return content
+	return content, nil
 }
 
 // endExport completes an export with its last line. After an error, it aborts the response if that has begun.

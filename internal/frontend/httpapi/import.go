@@ -18,7 +18,6 @@ import (
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 )
 
 // An import is NDJSON with one entry or delete per line (see package backupfile). There are two kinds:
@@ -67,8 +66,8 @@ const (
 )
 
 func (c *Call) importKeys() error {
-	if !c.req.CanWrite() { // before the body needs memory
-		return c.req.MissingRight(access.ForKeys)
+	if err := c.req.CheckCanWrite(); err != nil { // before the body needs memory
+		return err
 	}
 
 	im := importer{

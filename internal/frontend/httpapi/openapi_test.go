@@ -386,7 +386,8 @@ var apiTypes = []any{api.Member{}, api.MemberList{}, api.MemberAdd{}, api.Member
 	api.Plan{}, api.PlanKeys{}, api.PlanValue{},
 	api.Fallback{}, api.Action{}, api.Actions{}, api.HistoryStatus{}, api.RestoredTokens{},
 	api.Backup{}, api.BackupList{}, api.BackupStatus{},
-	api.TokenList{}, api.TokenUpdate{}, api.Grant{}, api.TxnResult{}, api.OpResult{}, api.DeleteOp{}, api.GetResult{},
+	api.TokenList{}, api.TokenUpdate{}, api.Rights{},
+	api.Grant{}, api.TxnResult{}, api.OpResult{}, api.DeleteOp{}, api.GetResult{},
 	api.Change{}, api.Event{}, api.Error{}}
 
 // TestOpenAPISchemas checks that the schemas have the fields of the structs, with their types.

@@ -149,3 +149,91 @@ func TestStalledRequestEndsWithItsCredentials(t *testing.T) {
 		})
 	}
 }
+
+func setAppGrants(grants ...kv.Grant) kv.Command {
+	return kv.Command{Op: kv.OpUpdateToken, Key: "app", Update: &kv.Update{Rights: &kv.Rights{Grants: grants}}}
+}
+
+// A client that is waiting for a change gets it only if its new rights still cover the key.
+func TestWaitersFollowReplacedRights(t *testing.T) {
+	for _, request := range []string{
+		"GET /v1/watch?prefix=a/ HTTP/1.1\r\n",
+		"GET /v1/watch?prefix=a/ HTTP/1.1\r\nAccept: text/event-stream\r\n",
+		"GET /v1/kv/a/2 HTTP/1.1\r\nIf-None-Match: \"0\"\r\nPrefer: wait=9\r\n",
+	} {
+		for prefix, want := range map[string]bool{"": true, "a/": true, "b/": false} {
+			synctest.Test(t, func(t *testing.T) {
+				h, b := newSecured(t, zap.NewNop())
+				c := pipeServer(t, h)
+				c.Send(request + "Host: h\r\nConnection: close\r\n" + asApp + "\r\n")
+				response := make(chan []byte, 1)
+				go func() {
+					text, _ := io.ReadAll(c.Reader)
+					response <- text
+				}()
+				synctest.Wait()
+				b.do(setAppGrants(kv.Grant{Prefix: prefix}))
+				b.do(put("a/2", "latest"))
+				synctest.Wait()
+
+				b.do(setAppGrants())
+				start := time.Now()
+				text := string(<-response)
+				if strings.Contains(text, "latest") != want || time.Since(start) > time.Second {
+					t.Errorf("%q with the prefix %q ended after %v: %s", request, prefix, time.Since(start), text)
+				}
+			})
+		}
+	}
+}
+
+// A new right works at once, even on a member that has not applied the change yet.
+func TestLaggingMemberAcceptsNewRights(t *testing.T) {
+	for _, x := range []struct{ method, path, header, body string }{
+		{"GET", "/v1/kv/b/secret", "", ""},
+		{"PUT", "/v1/kv/b/1", "", "x"},
+		{"POST", "/v1/kv", "", `{"key":"b/1","value":"x"}`},
+		{"POST", "/v1/txn", "Idempotency-Key: once\r\n", `{"then":[{"put":{"key":"b/1","value":"x"}}]}`},
+	} {
+		h, b := newSecured(t, zap.NewNop())
+		b.do(setAppGrants())
+		b.fresh = func(context.Context) error {
+			b.do(setAppGrants(kv.Grant{Prefix: "b/", Write: true}))
+			return nil
+		}
+		addr := serveTest(t, h)
+		first := rawhttp.Exchange(t, addr, x.method, x.path, asApp+x.header, x.body)
+		if first.Status >= 300 {
+			t.Errorf("%s %s: %+v", x.method, x.path, first)
+		}
+		if x.header == "" {
+			continue
+		}
+		if retry := rawhttp.Exchange(t, addr, x.method, x.path, asApp+x.header, x.body); retry.Body != first.Body {
+			t.Errorf("the retry returned %s, want %s", retry.Body, first.Body)
+		}
+	}
+}
+
+func TestReplaceRights(t *testing.T) {
+	h, _ := newSecured(t, zap.NewNop())
+	addr := serveTest(t, h)
+	const grant = `{"prefix":"b/","access":"read"}`
+	const rights = `"grants":[` + grant + `],"cluster":true,"tokens":false`
+	for _, x := range []struct {
+		body   string
+		status int
+		want   string
+	}{
+		{`{"rights":{` + rights + `}}`, 200, rights},
+		{`{"max_keys":5}`, 200, rights},
+		{`{"rights":{"tokens":true}}`, 200, `"grants":[],"cluster":false,"tokens":true,"max_keys":5`},
+		{`{"rights":{"grant":[]}}`, 400, "grant"},
+		{`{"rights":{"grants":[` + strings.Repeat(grant+",", kv.MaxGrants) + grant + `]}}`, 400, "at most 64 grants"},
+	} {
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, x.body)
+		if a.Status != x.status || !strings.Contains(a.Body, x.want) {
+			t.Errorf("%s: %+v", x.body, a)
+		}
+	}
+}

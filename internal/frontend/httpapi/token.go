@@ -21,27 +21,31 @@ func (c *Call) createToken() error {
 	if err != nil {
 		return err
 	}
-	if t.Name == access.Anonymous && !c.req.Token.Rights.Includes(&kv.AllRights) {
-		return c.req.MissingRight("to give access to everyone: this needs all rights")
-	}
 
 	var token string
 	token, t.Hash = access.NewToken(t.Name)
-	if _, err := c.changeToken(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
+	if _, err := c.changeToken(t.Name, kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
 		return err
 	}
 	c.w.Header()["Location"] = []string{"/v1/tokens/" + url.PathEscape(t.Name)}
 	return c.writeJSON(http.StatusCreated, c.changedToken(t, token))
 }
 
-// changeToken executes a command that creates or updates a token. If the client's quota forbids this, the error says
-// so.
-func (c *Call) changeToken(command kv.Command) (kv.Result, error) {
+// changeToken executes a command that creates or updates the named token. If the client may not do so, the error says
+// why.
+func (c *Call) changeToken(name string, command kv.Command) (kv.Result, error) {
 	res, err := c.execute(command)
-	if errors.Is(err, errs.Forbidden) && c.req.Token.Limits != (kv.Limits{}) {
-		err = c.req.MissingRight("to create or change tokens, because it has a quota")
+	switch {
+	case !errors.Is(err, errs.Forbidden):
+		return res, err
+	case c.req.Token.Limits != kv.Limits{}:
+		return res, c.req.MissingRight("to create or change tokens, because it has a quota")
+	case c.req.Token.TTL != 0:
+		return res, c.req.MissingRight("to create or change tokens, because it expires")
+	case name == access.Anonymous:
+		return res, c.req.MissingRight("to give access to everyone: this needs all rights")
 	}
-	return res, err
+	return res, c.req.MissingRight("to manage users, or tokens with rights that it does not have")
 }
 
 // readToken parses the body of POST /v1/tokens.
@@ -68,6 +72,17 @@ func (c *Call) readToken() (*kv.Token, error) {
 			" is the name of the token that is derived from the secret; choose another")
 	}
 	return t, nil
+}
+
+// readRights reads an api.Rights.
+func readRights(r *kvjson.Reader) (*kv.Rights, error) {
+	rights := &kv.Rights{}
+	err := readFields(r, map[string]any{
+		"grants":  &rights.Grants,
+		"cluster": &rights.Cluster,
+		"tokens":  &rights.Tokens,
+	}, "")
+	return rights, err
 }
 
 // readGrant reads a grant and appends it to all.
@@ -149,7 +164,7 @@ func (c *Call) getToken() error {
 	return c.writeJSON(http.StatusOK, apiToken(&t))
 }
 
-// updateToken changes the secret or the quota of a token.
+// updateToken changes the rights, the secret or the quota of a token.
 func (c *Call) updateToken() error {
 	t, ok := c.api.backend.Token(c.tokenName())
 	if !ok {
@@ -159,6 +174,7 @@ func (c *Call) updateToken() error {
 	var u kv.Update
 	var newSecret bool
 	body, err := c.readObject(map[string]any{
+		"rights":     &u.Rights,
 		"new_secret": &newSecret,
 		"overlap":    &u.Overlap,
 		"max_bytes":  &u.MaxBytes,
@@ -172,12 +188,15 @@ func (c *Call) updateToken() error {
 	case u.Overlap != 0 && !newSecret:
 		return badRequest("the body: overlap needs new_secret")
 	}
+	if err := u.Validate(t.Name); err != nil {
+		return badRequest("the body: " + err.Error())
+	}
 
 	var token string
 	if newSecret {
 		token, u.Hash = access.NewToken(t.Name)
 	}
-	res, err := c.changeToken(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
+	res, err := c.changeToken(t.Name, kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
 	if err != nil {
 		return err
 	}

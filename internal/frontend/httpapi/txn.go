@@ -57,7 +57,9 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 		return nil, kv.Result{}, err
 	}
 	command := kv.Command{Op: kv.OpTxn, Txn: txn}
-	if c.req.CanWrite() { // other clients can only read, and storing their results would add entries to the log
+	// Storing the results of clients that can only read would add entries to the log. A write always keeps its key,
+	// because this member may not know yet that the client has received the right.
+	if !command.ReadOnly() || c.req.CanWrite() {
 		command.IdempotencyKey = c.idempotencyKey(*buf)
 	}
 	res, err := c.execute(command)
