@@ -6,18 +6,49 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
 )
 
+// rightsFlags are the flags that give a token its rights.
+type rightsFlags struct {
+	read, write     []string
+	cluster, tokens bool
+}
+
+func (r *rightsFlags) define(f *pflag.FlagSet) {
+	f.StringArrayVar(&r.read, "read", nil, "allow reading keys that start with `P` (\"\" for all keys); can be repeated")
+	f.StringArrayVar(&r.write, "write", nil, "allow reading and writing keys that start with `P`; can be repeated")
+	f.BoolVar(&r.cluster, "cluster", false, "allow changing members and leadership")
+	f.BoolVar(&r.tokens, "tokens", false, "allow managing tokens with at most its own rights")
+}
+
+// given reports whether the command line has any of the flags.
+func (*rightsFlags) given(f *pflag.FlagSet) bool {
+	return slices.ContainsFunc([]string{"read", "write", "cluster", "tokens"}, f.Changed)
+}
+
+func (r *rightsFlags) grants() []api.Grant {
+	grants := []api.Grant{}
+	for _, prefix := range r.read {
+		grants = append(grants, api.Grant{Prefix: prefix, Access: api.AccessRead})
+	}
+	for _, prefix := range r.write {
+		grants = append(grants, api.Grant{Prefix: prefix, Access: api.AccessWrite})
+	}
+	return grants
+}
+
 func tokenCreateCommand() *cobra.Command {
 	var t api.Token
-	var read, write []string
+	var allow rightsFlags
 	var ttl time.Duration
 	c := &cobra.Command{
 		Use:     "create NAME",
@@ -25,22 +56,15 @@ func tokenCreateCommand() *cobra.Command {
 		Example: "  pontoon token create web --read app/ --write sessions/",
 	}
 	f := c.Flags()
-	f.StringArrayVar(&read, "read", nil, "allow reading keys that start with `P` (\"\" for all keys); can be repeated")
-	f.StringArrayVar(&write, "write", nil, "allow reading and writing keys that start with `P`; can be repeated")
-	f.BoolVar(&t.Cluster, "cluster", false, "allow changing members and leadership")
-	f.BoolVar(&t.Tokens, "tokens", false, "allow creating and deleting tokens with at most its own rights")
+	allow.define(f)
 	config.DurationVar(f, &ttl, "ttl", 0, "let the token expire after this time")
 	config.SizeVar(f, &t.MaxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes")
 	f.Int64Var(&t.MaxKeys, "max-keys", 0, "limit the number of these keys")
 	return clusterCommand(c, 1, 1, func(c *call) error {
 		t.Name = c.args[0]
-		t.Grants = []api.Grant{}
-		for _, prefix := range read {
-			t.Grants = append(t.Grants, api.Grant{Prefix: prefix, Access: api.AccessRead})
-		}
-		for _, prefix := range write {
-			t.Grants = append(t.Grants, api.Grant{Prefix: prefix, Access: api.AccessWrite})
-		}
+		t.Grants = allow.grants()
+		t.Cluster = allow.cluster
+		t.Tokens = allow.tokens
 		if ttl != 0 {
 			t.TTL = ttl.String()
 		}
@@ -94,28 +118,42 @@ func rights(t api.Token) string {
 	if t.MaxKeys > 0 {
 		all = append(all, fmt.Sprintf("%d of %d keys", t.Keys, t.MaxKeys))
 	}
+	if len(all) == 0 {
+		return "no rights"
+	}
 	return strings.Join(all, ", ")
 }
 
 func tokenUpdateCommand() *cobra.Command {
 	var u api.TokenUpdate
+	var allow rightsFlags
 	var overlap time.Duration
 	var maxBytes, maxKeys int64
 	c := &cobra.Command{
 		Use:   "update NAME",
-		Short: "give a token a new secret, or another quota",
-		Long: `Give a token a new secret, or another quota.
+		Short: "change a token's rights, secret or quota",
+		Long: `Change a token's rights, secret or quota.
 
-The new secret is printed. With --overlap, the former one remains valid for this time, so that you
+If you pass --read, --write, --cluster or --tokens, they replace all rights of the token, so repeat
+the rights that it should keep. The change applies at once, and the old and new rights are printed.
+Without these flags, the rights stay the same.
+
+A new secret is printed. With --overlap, the former one remains valid for this time, so that you
 can replace it everywhere. Leases and locks are kept.`,
-		Example: "  pontoon token update web --new-secret --overlap 24h\n  pontoon token update web --max-bytes 1GiB",
+		Example: `  pontoon token update web --write web/ --read flags/
+  pontoon token update web --new-secret --overlap 24h
+  pontoon token update web --max-bytes 1GiB`,
 	}
 	f := c.Flags()
+	allow.define(f)
 	f.BoolVar(&u.NewSecret, "new-secret", false, "replace the secret, and print the new one")
 	config.DurationVar(f, &overlap, "overlap", 0, "how long the former secret remains valid")
 	config.SizeVar(f, &maxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes; 0: no limit")
 	f.Int64Var(&maxKeys, "max-keys", 0, "limit the number of these keys; 0: no limit")
 	return clusterCommand(c, 1, 1, func(c *call) error {
+		if allow.given(f) {
+			u.Rights = &api.Rights{Grants: allow.grants(), Cluster: allow.cluster, Tokens: allow.tokens}
+		}
 		if overlap != 0 {
 			u.Overlap = overlap.String()
 		}
@@ -128,12 +166,33 @@ can replace it everywhere. Leases and locks are kept.`,
 		if u == (api.TokenUpdate{}) {
 			return usage(c.Command)
 		}
-		var updated api.Token
-		if err := c.Do(c.Context(), http.MethodPost, "/v1/tokens/"+url.PathEscape(c.args[0]), u, &updated); err != nil {
+		return c.updateToken(c.args[0], u)
+	})
+}
+
+// updateToken sends an update and prints the result. A new secret is the only text on standard output, so that a script
+// can capture it.
+func (c *call) updateToken(name string, u api.TokenUpdate) error {
+	path := "/v1/tokens/" + url.PathEscape(name)
+	var old, updated api.Token
+	if u.Rights != nil {
+		if err := c.Do(c.Context(), http.MethodGet, path, nil, &old); err != nil {
 			return err
 		}
-		return c.print(updated, cmp.Or(updated.Token, updated.Name+"\t"+rights(updated))+"\n")
-	})
+	}
+	if err := c.Do(c.Context(), http.MethodPost, path, u, &updated); err != nil {
+		return err
+	}
+
+	var change string
+	if u.Rights != nil {
+		change = fmt.Sprintf("old rights: %s\nnew rights: %s\n", rights(old), rights(updated))
+	}
+	if u.NewSecret {
+		c.PrintErr(change)
+		return c.print(updated, updated.Token+"\n")
+	}
+	return c.print(updated, cmp.Or(change, updated.Name+"\t"+rights(updated)+"\n"))
 }
 
 func tokenDeleteCommand() *cobra.Command {
@@ -168,7 +227,7 @@ func (c *call) reportTokens(t *api.RestoredTokens) error {
 			strings.Join(t.Names, ", "), t.Skipped, asAdmin)
 		return errors.New("only the keys were restored")
 	}
-	c.PrintErrf("tokens restored: %s\nwarning: later revocations, new secrets and quota changes are undone; "+
-		"repeat them with pontoon token\n", strings.Join(t.Names, ", "))
+	c.PrintErrf("tokens restored: %s\nwarning: later revocations, new secrets and changes to rights or quotas "+
+		"are undone; repeat them with pontoon token\n", strings.Join(t.Names, ", "))
 	return nil
 }

@@ -106,6 +106,11 @@ func TestProcessCommands(t *testing.T) {
 		p.WantExit(code)
 		p.WantLog(want)
 	}
+	stderr(1, "pontoon token update", "token", "create", "web")
+	run(0, `old rights: read "app/"\nnew rights: write "web/"\n`, "token", "update", "web", "--write", "web/")
+	run(1, "", "get", "app/b", "--token", token)
+	run(0, `ptn_web_\w+\n`, "token", "update", "web", "--read", "app/", "--new-secret", "--overlap", "1h")
+	run(0, `web\tread "app/"\n`, "token", "update", "web", "--max-keys", "0")
 	writer := strings.TrimSpace(run(0, ".*", "token", "create", "writer", "--write", ""))
 	stderr(0, "the backup omits the tokens", "backup", "-", "--token", writer)
 	run(0, ".*", "backup", "all.ndjson")
