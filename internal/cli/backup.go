@@ -17,8 +17,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
-	"pontoon/client"
-	"pontoon/internal/base/logging"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/frontend/backup"
 )
@@ -32,8 +30,8 @@ type progress struct {
 
 // progressOf returns a progress that is shown only if standard error is a terminal.
 func progressOf(c *cobra.Command) *progress {
-	if f, is := c.ErrOrStderr().(*os.File); is && logging.Terminal(f) {
-		return &progress{out: f, printed: time.Now()}
+	if isTerminal(c.ErrOrStderr()) {
+		return &progress{out: c.ErrOrStderr(), printed: time.Now()}
 	}
 	return &progress{out: io.Discard}
 }
@@ -51,7 +49,6 @@ func (p *progress) Write(b []byte) (int, error) {
 func (p *progress) clear() { fmt.Fprint(p.out, "\r\033[K") }
 
 func backupCommand() *cobra.Command {
-	var o client.ReadOptions
 	var content backup.Content
 	command := &cobra.Command{
 		Use:        "backup FILE",
@@ -66,13 +63,15 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 Members also write backups on a schedule; pontoon backup list shows them.`,
 		Example: "  pontoon backup nightly.ndjson\n  pontoon backup - | gzip > nightly.ndjson.gz",
 	}
-	command.Flags().BoolVar(&o.Stale, "stale", false,
-		"back up from the first member that responds, even without a majority; the latest writes may be missing")
-	command.Flags().Int64Var(&o.Revision, "revision", 0, "back up the keys as they were at revision `N`, which must be in the history")
+	read := addReadFlags(command)
 	command.Flags().StringArrayVar(&content.Recipients, "recipient", nil,
 		"encrypt the backup for this public `KEY` from age-keygen (repeatable)")
 	command.AddCommand(backupListCommand())
 	return clusterCommand(command, 1, 1, func(c *call) error {
+		o, err := read.options(c, "")
+		if err != nil {
+			return err
+		}
 		var me api.Token
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/whoami", nil, &me); err != nil {
 			return err
@@ -138,7 +137,7 @@ machine. DIR, which may be s3://BUCKET/PREFIX, needs no cluster and no private k
 		if len(list.Backups) == 0 {
 			c.PrintErrln(none)
 		}
-		return c.print(list, backupTable(list.Backups, time.Now()))
+		return c.printTable(list, backupTable(list.Backups, time.Now()))
 	})
 }
 

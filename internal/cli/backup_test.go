@@ -70,7 +70,7 @@ func TestBackupList(t *testing.T) {
 	t.Chdir(scheduledBackups(t))
 	for args, want := range map[string]string{
 		"backup list":          "880950 51,204 58 MB /f",
-		"backup ls":            "TIME REVISION KEYS SIZE FILE",
+		"backup ls":            "880950 51,204 58 MB /f",
 		"backup --json list":   `"keys":51204`,
 		"backup list .":        "20 1 61 B ./pontoon-backup-00000002-",
 		"backup list . --json": `"time":"2000-01-01T01:00:00Z","revision":10,"keys":1,"bytes":61`,

@@ -44,6 +44,6 @@ prints the result so far. The exit code is 0 if any measured request succeeded.`
 	config.DurationVar(f, &o.Duration, "duration", 10*time.Second, "how long to measure")
 	f.IntVar(&o.Keys, "keys", 10_000, "number of keys")
 	f.StringVar(&o.Prefix, "prefix", "bench/", "prefix of all keys")
-	f.IntVar(&o.ValueSize, "value-size", 128, "`bytes` per value")
+	config.SizeVar(f, &o.ValueSize, "value-size", 128, "`size` of each value")
 	return c
 }

@@ -28,8 +28,6 @@ import (
 	"github.com/spf13/pflag"
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 
-	"pontoon/client"
-	"pontoon/examples"
 	"pontoon/internal/base/config"
 )
 
@@ -48,9 +46,8 @@ func Command(args []string) []string {
 	before := pflag.NewFlagSet("", pflag.ContinueOnError)
 	before.SetInterspersed(false)
 	before.Usage = func() {}
-	for _, name := range slices.Concat(connectionFlags, []string{"cert", "key", "cacert"}) {
-		before.String(name, "", "")
-	}
+	connectionFlagSet().VisitAll(func(f *pflag.Flag) { before.String(f.Name, "", "") }) // the command checks the values
+	acceptCacert(before)
 	before.Bool("json", false, "")
 	if before.Parse(config.DoubleDash(before, args)) != nil || before.NArg() == 0 {
 		return nil // the server reports what is wrong
@@ -121,8 +118,12 @@ func doubleDashes(root *cobra.Command, args []string) []string {
 // flagError explains an error that cobra found in the flags of c.
 func flagError(c *cobra.Command, err error) error {
 	text := config.ExplainFlagError(c.Flags(), err)
-	if _, unknown := errors.AsType[*pflag.NotExistError](err); !unknown {
+	unknown, isUnknown := errors.AsType[*pflag.NotExistError](err)
+	if !isUnknown {
 		return text
+	}
+	if c.Name() == "get" && unknown.GetSpecifiedName() == "prefix" {
+		return &exitError{2, "get prints a single key; for all keys with a prefix, use pontoon ls --values PREFIX"}
 	}
 	if strings.HasSuffix(text.Error(), "?") {
 		return fmt.Errorf("%w If it is an argument, put -- before it", text)
@@ -155,33 +156,19 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	root.SetOut(stdout)
 	root.RunE = func(_ *cobra.Command, args []string) error { return unknownCommand(root, args[0]) }
 
-	help := root.HelpFunc()
-	root.SetHelpFunc(func(c *cobra.Command, args []string) {
-		if c != root {
-			help(c, args)
-			return
-		}
-		var all strings.Builder
-		for _, c := range root.Commands() {
-			fmt.Fprintf(&all, "  pontoon %-12s %s\n", c.Name(), c.Short)
-		}
-		fmt.Fprint(c.OutOrStdout(), config.Help(all.String()))
-	})
-
+	setHelp(root)
 	root.SetFlagErrorFunc(flagError)
-	root.AddCommand(
-		demoCommand(), etcdCommand(),
-		getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand(),
-		historyCommand(), undoCommand(),
-		statusCommand(), membersCommand(), leaderCommand(),
-		lockCommand(), registerCommand(),
-		backupCommand(), restoreCommand(), verifyCommand(),
-		benchCommand(),
-		secretCommand(), caCommand(), tokenCommand(),
-		recoverCommand(),
-		completionCommand(), versionCommand(version),
-	)
+
+	addGroup(root, "Server", demoCommand(), etcdCommand())
+	addGroup(root, "Key", getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand())
+	addGroup(root, "Coordination", lockCommand(), registerCommand())
+	addGroup(root, "Undo and backup", historyCommand(), undoCommand(), backupCommand(), restoreCommand(), verifyCommand())
+	addGroup(root, "Cluster", statusCommand(), membersCommand(), leaderCommand(), recoverCommand())
+	addGroup(root, "Security", secretCommand(), caCommand(), tokenCommand())
+	addGroup(root, "Other", benchCommand(), completionCommand(), versionCommand(version))
+	root.AddCommand(connectionTopic())
 	root.SetHelpCommand(helpCommand(root))
+	root.SetHelpCommandGroupID("Other")
 	root.InitDefaultHelpCmd()
 	return root
 }
@@ -292,65 +279,4 @@ func unknownCommand(parent *cobra.Command, name string) error {
 		return fmt.Errorf("unknown command %q; without a command, pontoon runs a member", name)
 	}
 	return fmt.Errorf("unknown command %q", name)
-}
-
-func helpCommand(root *cobra.Command) *cobra.Command {
-	c := &cobra.Command{
-		Use:   "help [COMMAND|LANGUAGE|flags]",
-		Short: "explain a command or the flags of a member, or print a client program",
-		Long: `Show the help for a command or, without an argument, list all commands. With flags, list the
-flags of a member.
-
-With curl, python, javascript or go, print a complete client program, which reads, writes and
-watches keys. It contains the addresses in --endpoints, and its first lines explain how to use it.`,
-		Example: "  pontoon help recover\n  pontoon help python > pontoon.py",
-	}
-	o := connectionOptions(c)
-	c.RunE = func(help *cobra.Command, args []string) error {
-		if slices.Equal(args, []string{"flags"}) {
-			_, err := io.WriteString(help.OutOrStdout(), config.FlagsHelp())
-			return err
-		}
-		c, _, err := root.Find(args)
-		if err == nil && c == root && len(args) > 0 {
-			if p := programFor(args[0]); p != nil && len(args) == 1 {
-				if err := fromEnvironment(help, connectionFlags...); err != nil {
-					return err
-				}
-				_, err := io.WriteString(help.OutOrStdout(), p.WithEndpoints(endpointURLs(o)))
-				return err
-			}
-			err = unknownCommand(root, args[0])
-		}
-		if err != nil {
-			return err
-		}
-		return c.Help()
-	}
-	return c
-}
-
-// programFor returns the example program for a language, or nil.
-func programFor(language string) *examples.Program {
-	for _, p := range examples.Programs() {
-		if strings.EqualFold(p.Language, language) || slices.Contains(p.Aliases, strings.ToLower(language)) {
-			return &p
-		}
-	}
-	return nil
-}
-
-// endpointURLs returns the addresses that a command with these options uses.
-func endpointURLs(o *client.Options) []string {
-	urls := slices.Clone(o.Endpoints)
-	if len(urls) == 0 {
-		urls = strings.Split(examples.Endpoints, ",")
-	}
-	usesTLS := o.SecretFile != "" || o.CAFile != "" || o.CertFile != ""
-	for i, url := range urls {
-		if usesTLS && !strings.Contains(url, "://") {
-			urls[i] = "https://" + url
-		}
-	}
-	return urls
 }

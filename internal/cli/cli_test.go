@@ -88,8 +88,15 @@ func TestCommands(t *testing.T) {
 		{"help flags", 0, "\n      --data-dir ", ""},
 		{"help", 0, "\n  pontoon put          write a key", ""},
 		{"help etcd", 0, "\n  --wal-dir path ", ""},
-		{"help bench", 0, "\n      --endpoints ", ""},
-		{"bench --help", 0, "\n      --endpoints ", ""},
+		{"help", 0, "\nKey commands:\n  pontoon get ", ""},
+		{"help connection", 0, "\n      --endpoints ", ""},
+		{"help bench", 0, "\nFlags:\n      --json ", ""},
+		{"bench --help", 0, "pontoon help connection", ""},
+		{"get a --prefix", 2, "", "pontoon ls --values PREFIX"},
+		{"watch a --prefix b", 2, "", "usage: pontoon watch"},
+		{"del --prefix a --prefix b", 2, "", "only one prefix"},
+		{"ls --revision 0", 2, "", "must be a positive number"},
+		{"put a b --ttl 1w", 2, "", "must be a duration such as"},
 		{"bench -op nix", 2, "", "--op"},
 		{"help recover", 0, "pontoon recover --data-dir /var/lib/pontoon", ""},
 		{"recover --help", 0, "pontoon recover --data-dir /var/lib/pontoon", ""},
@@ -133,7 +140,7 @@ func TestCommands(t *testing.T) {
 		{"recover --id 1", 2, "", `"data-dir" not set (try pontoon recover --help)`},
 		{"recover --id 1 --data-dir x y", 2, "", `"y"`},
 		{"recover --id 1 --dir x", 2, "", "did you mean --data-dir?"},
-		{"recover --data-dir " + empty, 1, "", "is not the data directory of a member"},
+		{"recover --data-dir " + empty, 1, "", "pontoon: " + empty + " is not the data directory of a member"},
 	} {
 		code, stdout, stderr := runCommand(t, strings.Fields(x.args)...)
 		matches := func(got, want string) bool { return strings.Contains(got, want) && (got == "") == (want == "") }
@@ -154,6 +161,9 @@ func TestEachCommandHasAnExample(t *testing.T) {
 	}
 	for _, c := range root.Commands() {
 		for _, c := range append(c.Commands(), c) {
+			if !c.Runnable() { // a help topic
+				continue
+			}
 			if c.Parent().Name() != "completion" && !strings.Contains(c.Example, c.CommandPath()) || c.Short == "" {
 				t.Errorf("%s: %q, %q", c.CommandPath(), c.Short, c.Example)
 			}

@@ -6,9 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -19,6 +22,7 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/logging"
 )
 
 // call is one execution of a command.
@@ -33,6 +37,8 @@ type call struct {
 	connectionArgs []string       // see commandLine
 	answers        *bufio.Scanner // of standard input; nil until the first question
 	retryNotice    rate.Sometimes
+	connected      atomic.Bool             // an endpoint has accepted a connection
+	giveUp         context.CancelCauseFunc // cancels the command's context
 }
 
 // newCall adds the flag --json to c.
@@ -43,41 +49,61 @@ func newCall(c *cobra.Command) *call {
 }
 
 // clusterCommand adds the flags for the connection to c, and makes it execute run with a client for the cluster.
-// c accepts minArgs to maxArgs arguments, not counting those after --.
+// c accepts minArgs to maxArgs arguments, not counting those after --. An argument [PREFIX] may also be written as
+// --prefix P, as in the commands that require this flag.
 func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) error) *cobra.Command {
 	o := connectionOptions(c)
 	x := newCall(c)
 	x.options = o
 	c.DisableFlagsInUseLine = true
 	takesCommand := strings.Contains(c.Use, "-- CMD")
+	var prefixes []string
+	if strings.Contains(c.Use, "[PREFIX]") {
+		c.Flags().StringArrayVar(&prefixes, "prefix", nil, "select the keys that start with `P`, like the argument PREFIX")
+	}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		x.args = args
 		if dash := c.ArgsLenAtDash(); dash >= 0 && takesCommand {
 			x.args = args[:dash]
 			x.argv = args[dash:]
 		}
+		x.args = slices.Concat(x.args, prefixes)
 		if len(x.args) < minArgs || len(x.args) > maxArgs {
 			if c.HasSubCommands() && maxArgs == 0 {
 				return unknownCommand(c, x.args[0])
 			}
 			return usage(c)
 		}
-
-		if err := x.connect(); err != nil {
-			return errors.New(strings.TrimPrefix(err.Error(), "pontoon client: "))
-		}
-		if c.Name() == "register" || c.Name() == "watch" { // they log in with keepTrying
-			return explain(run(x), context.Cause(c.Context()))
-		}
-		if err := x.logIn(c.Context()); err != nil {
-			if c.Name() == "status" { // a login needs a majority, so its failure may be the verdict
-				err = x.showUnreachable(err)
-			}
-			return explain(err, context.Cause(c.Context()))
-		}
-		return explain(run(x), context.Cause(c.Context()))
+		return x.execute(run)
 	}
 	return c
+}
+
+// execute connects to the cluster, calls run, and explains its error.
+func (c *call) execute(run func(*call) error) error {
+	ctx, giveUp := context.WithCancelCause(c.traceConnections(c.Context()))
+	defer giveUp(nil)
+	c.SetContext(ctx)
+	c.giveUp = giveUp
+	if err := c.connect(); err != nil {
+		return errors.New(strings.TrimPrefix(err.Error(), "pontoon client: "))
+	}
+
+	var err error
+	if c.Name() != "register" && c.Name() != "watch" { // they log in with keepTrying
+		err = c.logIn(ctx)
+	}
+	if err == nil {
+		err = run(c)
+	} else if c.Name() == "status" { // a login needs a majority, so its failure may be the verdict
+		err = c.showUnreachable(err)
+	}
+
+	stopped := context.Cause(ctx)
+	if errors.Is(stopped, errNoMember) || (stopped == nil && c.foundNoMember(err)) {
+		return &exitError{1, errNoMember.Error() + "\n" + noMemberHint}
+	}
+	return explain(err, stopped)
 }
 
 // connect completes c.options from the environment, and sets c.Client.
@@ -99,9 +125,7 @@ func (c *call) connect() (err error) {
 	}
 
 	c.retryNotice.Interval = time.Minute
-	c.options.OnRetry = func(err error) {
-		c.retryNotice.Do(func() { c.warn("%v; trying again", err) })
-	}
+	c.options.OnRetry = c.handleRetry
 	c.Client, err = client.New(*c.options)
 	return err
 }
@@ -120,9 +144,7 @@ func connectionOptions(c *cobra.Command) *client.Options {
 	f := c.Flags()
 	f.SortFlags = false
 	f.StringSliceVar(&o.Endpoints, "endpoints", nil,
-		"client `addresses` of members, or etcd's client URLs if they run with etcd's flags\n"+
-			"(default: ports 9121, 12380, 22380 and 32380 on 127.0.0.1, or 2379 if only that one is open).\n"+
-			"This flag and the next five can also be set as variables: PONTOON_ENDPOINTS, and so on")
+		"client `addresses` of members, or etcd's client URLs if they run with etcd's flags")
 	f.StringVar(&o.SecretFile, "secret-file", "", "`file` with the cluster secret, for full access")
 	f.StringVar(&o.Token, "token", "", "access `token`")
 	f.String("user", "", "`name:password` of an etcd user, to log in at etcd's client URL")
@@ -183,7 +205,7 @@ var (
 		"?timeout=", "--timeout",
 		"send the whole backup again", "run the same command again",
 	)
-	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|=|")[^;]*`)
+	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|PUT|=|")[^;]*`)
 )
 
 // cliHint adapts a member's hint for the command line.
@@ -211,7 +233,7 @@ func explain(err, stopped error) error {
 		text = stopped.Error()
 		hint = ""
 	case e.Code == api.CodeKeyNotFound:
-		hint = "pontoon ls lists the existing keys"
+		hint = strings.TrimPrefix(hint+"; pontoon ls lists the existing keys", "; ")
 	case e.Code == api.CodePreconditionFailed && e.CurrentRevision != 0:
 		hint = "pontoon get --json shows the current version of the key"
 	case e.Status == 0 && strings.Contains(e.Detail, "dial"):
@@ -262,6 +284,19 @@ func (c *call) print(v any, text string) error {
 // warn prints one line to standard error.
 func (c *call) warn(format string, args ...any) {
 	c.PrintErrln("pontoon:", strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", "; "))
+}
+
+// printTable is like print, for a text whose first line is a header. Only a terminal gets the header.
+func (c *call) printTable(v any, text string) error {
+	if !isTerminal(c.OutOrStdout()) {
+		_, text, _ = strings.Cut(text, "\n")
+	}
+	return c.print(v, text)
+}
+
+func isTerminal(w io.Writer) bool {
+	f, isFile := w.(*os.File)
+	return isFile && logging.Terminal(f)
 }
 
 // report is like print, for a command whose work is done: it succeeds even if the output pipe is closed.

@@ -42,6 +42,8 @@ func TestErrorsOfMembers(t *testing.T) {
 			},
 			1, "No: k; wait (pontoon status)\n",
 		},
+		{api.Error{Code: api.CodeForbidden, Type: "urn:x", Hint: "ask"}, 1, "k; ask"},
+		{api.Error{Code: api.CodeKeyNotFound, Hint: "a folder; GET /v1/kv?prefix=k"}, 4, "No: k; a folder; pontoon ls lists"},
 		{api.Error{Code: api.CodeForbidden, Hint: "ask"}, 1, "No: k; ask"},
 		{api.Error{Code: api.CodeUnauthenticated, Hint: "PUT"}, 1, "No: k; use the --secret-file of this cluster"},
 		{api.Error{Code: api.CodeInternal, Outcome: api.OutcomeUnknown}, 1, "No: k; the outcome is unknown"},

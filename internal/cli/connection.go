@@ -3,8 +3,10 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"net/http/httptrace"
 	"os"
 	"regexp"
 	"slices"
@@ -17,7 +19,7 @@ import (
 )
 
 // This file implements the connection options that etcd operators need: etcd's default address, client certificates and
-// passwords. It also repeats the connection flags in suggested commands.
+// passwords. It also notices that no member is running, and repeats the connection flags in suggested commands.
 
 const (
 	etcdEndpoint = "127.0.0.1:2379"
@@ -62,6 +64,42 @@ func listens(addr string) bool {
 	}
 	_ = conn.Close() // nothing was sent
 	return true
+}
+
+var errNoMember = errors.New("no member is running at a default address on this machine")
+
+const noMemberHint = "start one with pontoon or pontoon demo, or name your cluster with --endpoints or PONTOON_ENDPOINTS"
+
+// traceConnections returns a context whose requests set c.connected.
+func (c *call) traceConnections(ctx context.Context) context.Context {
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		ConnectDone: func(_, _ string, err error) {
+			if err == nil {
+				c.connected.Store(true)
+			}
+		},
+	})
+}
+
+// foundNoMember reports whether err is from a request to the default addresses, and none of them has ever accepted a
+// connection.
+func (c *call) foundNoMember(err error) bool {
+	_, isRequest := errors.AsType[*client.Error](err)
+	return isRequest && len(c.options.Endpoints) == 0 && !c.connected.Load()
+}
+
+// handleRetry is called when a request has been failing for a second, which is enough for a starting member to open its
+// port. If there is no sign of a cluster, it gives up. Otherwise, it tells the user why the command is waiting.
+func (c *call) handleRetry(err error) {
+	if c.foundNoMember(err) {
+		err = errNoMember
+		isService := c.argv != nil || c.Name() == "register" // it may start before the member does
+		if !isService && !c.Flags().Changed("timeout") {
+			c.giveUp(err)
+			return
+		}
+	}
+	c.retryNotice.Do(func() { c.warn("%v; trying again", err) })
 }
 
 // logIn replaces c.Client with one that has the token of --user, if that flag is set.

@@ -1,10 +1,13 @@
 package cli
 
 import (
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/spf13/cobra"
 
 	"pontoon/client"
 )
@@ -40,6 +43,33 @@ func TestConnectionErrorsGetHints(t *testing.T) {
 		}
 		if got := explain(&client.Error{Detail: err.Error()}, nil); !strings.Contains(got.Error(), want) {
 			t.Errorf("%q lacks the hint %q", got, want)
+		}
+	}
+}
+
+func TestCommandGivesUpOnlyWithoutACluster(t *testing.T) {
+	for _, x := range []struct {
+		line               string
+		connected, givesUp bool
+	}{
+		{line: "get", givesUp: true},
+		{line: "get", connected: true},
+		{line: "get --endpoints 127.0.0.1:9121"},
+		{line: "get --timeout 10s"},
+		{line: "register"},
+	} {
+		c := &call{Command: &cobra.Command{Use: x.line}}
+		c.options = connectionOptions(c.Command)
+		c.SetErr(io.Discard)
+		c.connected.Store(x.connected)
+		if err := c.ParseFlags(strings.Fields(x.line)); err != nil {
+			t.Fatal(err)
+		}
+		gaveUp := false
+		c.giveUp = func(error) { gaveUp = true }
+		c.handleRetry(&client.Error{})
+		if gaveUp != x.givesUp {
+			t.Errorf("%+v: gave up: %v", x, gaveUp)
 		}
 	}
 }

@@ -59,7 +59,7 @@ before it changes anything. Keys with a lease or TTL, such as locks, are listed 
 				c.PrintErrln("to include keys with a lease or TTL, add --leased")
 			}
 		}
-		return c.print(list, c.actionTable(list.Items, time.Now()))
+		return c.printTable(list, c.actionTable(list.Items, time.Now()))
 	})
 }
 

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -29,17 +30,34 @@ func getCommand() *cobra.Command {
 		Use:        "get KEY",
 		SuggestFor: []string{"cat", "read"},
 		Short:      "print the value of a key",
-		Example:    "  pontoon get app/color\n  pontoon get app/color --at 5m",
+		Long: `Print the value of a key. A pipe or a file gets its exact bytes. On a terminal, unprintable characters
+are escaped, and the output ends with a line break.`,
+		Example: "  pontoon get app/color\n  pontoon get app/color --at 5m",
 	}
-	past := addMomentFlags(command, "at", "print the value as of")
+	read := addReadFlags(command)
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		var e api.Entry
-		target := "/v1/kv/" + url.PathEscape(c.args[0]) + "?" + past.Encode()
+		target := "/v1/kv/" + url.PathEscape(c.args[0]) + "?" + read.query().Encode()
 		if err := c.Do(c.Context(), http.MethodGet, target, nil, &e); err != nil {
 			return err
 		}
+		if isTerminal(c.OutOrStdout()) {
+			return c.print(e, forTerminal(string(e.Value)))
+		}
 		return c.print(e, string(e.Value))
 	})
+}
+
+// forTerminal returns a value as complete lines that cannot control a terminal. A binary value is quoted.
+func forTerminal(value string) string {
+	if !utf8.ValidString(value) {
+		return strconv.Quote(value) + "\n"
+	}
+	var b strings.Builder
+	for line := range strings.SplitSeq(strings.TrimSuffix(value, "\n"), "\n") {
+		fmt.Fprintln(&b, escapeUnprintable(line))
+	}
+	return b.String()
 }
 
 func putCommand() *cobra.Command {
@@ -95,10 +113,16 @@ func delCommand() *cobra.Command {
 		Short:      "delete a key, or all keys with a prefix",
 		Example:    "  pontoon del app/color\n  pontoon del --prefix app/",
 	}
-	c.Flags().StringVar(&prefix, "prefix", "", "delete all keys that start with `P`")
+	c.Flags().Func("prefix", "delete all keys that start with `P`", func(s string) error {
+		if c.Flags().Changed("prefix") {
+			return errors.New("this command takes only one prefix")
+		}
+		prefix = s
+		return nil
+	})
 	return clusterCommand(c, 0, 1, func(c *call) error {
 		if (c.arg(0) == "") == (prefix == "") {
-			return &exitError{2, "missing KEY or --prefix P"}
+			return &exitError{2, "specify either KEY or --prefix P"}
 		}
 		keys := client.Range{Key: c.arg(0), Prefix: prefix}
 		result, err := c.Txn(c.Context(), client.Txn{Then: []client.Op{{Delete: &keys}}})
@@ -131,23 +155,38 @@ func lsCommand() *cobra.Command {
 		"also print the revision of the last change, the size and the remaining TTL")
 	c.Flags().BoolVar(&values, "values", false, "also print a tab and the value, quoted if it is not a line of text")
 	c.MarkFlagsMutuallyExclusive("long", "values")
+	read := addReadFlags(c)
 	return clusterCommand(c, 0, 1, func(c *call) error {
-		list, err := c.List(c.Context(), client.Range{Prefix: c.arg(0)}, &client.ListOptions{KeysOnly: !long && !values})
+		state, err := read.options(c, c.arg(0))
 		if err != nil {
 			return err
 		}
-		if values {
+		o := client.ListOptions{ReadOptions: state, KeysOnly: !long && !values}
+		list, err := c.List(c.Context(), client.Range{Prefix: c.arg(0)}, &o)
+		switch {
+		case err != nil:
+			return err
+		case values:
 			return c.print(list, formatValues(list))
+		case long:
+			return c.printTable(list, keyTable(list))
 		}
 		var b strings.Builder
 		for _, e := range list.Items {
-			if long {
-				fmt.Fprintf(&b, "%10d %8d %10s  ", e.ModRevision, len(e.Value), remainingTTL(e))
-			}
 			fmt.Fprintln(&b, oneLine(e.Key))
 		}
 		return c.print(list, b.String())
 	})
+}
+
+func keyTable(list api.List) string {
+	const row = "%10v %8v %10s  %s\n"
+	var b strings.Builder
+	fmt.Fprintf(&b, row, "REVISION", "BYTES", "TTL", "KEY")
+	for _, e := range list.Items {
+		fmt.Fprintf(&b, row, e.ModRevision, len(e.Value), remainingTTL(e), oneLine(e.Key))
+	}
+	return b.String()
 }
 
 func formatValues(list api.List) string {

@@ -37,6 +37,7 @@ func membersCommand() *cobra.Command {
 	}, 0, 0, (*call).listMembers)
 	c.AddCommand(clusterCommand(&cobra.Command{
 		Use:     "list",
+		Aliases: []string{"ls"},
 		Short:   "list the members, as without a command",
 		Example: "  pontoon members list",
 	}, 0, 0, (*call).listMembers))
@@ -176,7 +177,7 @@ func (c *call) listMembers() error {
 		}
 		rows = append(rows, row)
 	}
-	return c.print(api.MemberList{Members: members}, table(rows))
+	return c.printTable(api.MemberList{Members: members}, table(rows))
 }
 
 // etcdID returns the ID of m in hexadecimal, as etcdctl shows it, if it is one of the long IDs that a cluster inherits

@@ -137,8 +137,7 @@ func TestMemberIDsFromEtcd(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(api.MemberList{Members: members[2:]}) // if it fails, the client reports it
 	}))
 	defer member.Close()
-	const want = `ID                    ROLE   PEERS       CLIENTS  ETCD ID
-10276657743932975437  voter  http://c:1           8e9e05c52164694d
+	const want = `10276657743932975437  voter  http://c:1           8e9e05c52164694d
 10276657743932975438  voter  http://d:1           8e9e05c52164694e
 `
 	if _, got, stderr := runCommand(t, "members", "--endpoints", member.URL); got != want {

@@ -132,14 +132,16 @@ type errorLine struct {
 // showUnreachable prints the verdict if err means that no member is serving. It returns err, which has the details.
 func (c *call) showUnreachable(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
-	if !ok || c.Context().Err() != nil {
+	_, interrupted := errors.AsType[Stopped](context.Cause(c.Context()))
+	if !ok || interrupted {
 		return err
 	}
 	if rejected := e.Status/100 == 4; rejected { // this says nothing about the cluster
 		return err
 	}
 	line := errorLine{assessment: assessment{Verdict: unavailable}, Error: e}
-	text := "Unavailable: could not get the status of any member at " + strings.Join(c.endpoints(), ", ") + ".\n"
+	where := cmp.Or(strings.Join(c.options.Endpoints, ", "), "the default addresses")
+	text := "Unavailable: could not get the status of any member at " + where + ".\n"
 	return errors.Join(err, c.print(line, text))
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"strconv"
 	"strings"
 	"time"
 
@@ -24,7 +25,10 @@ func addMomentFlags(c *cobra.Command, timeFlag, purpose string) url.Values {
 		return err
 	})
 	c.Flags().Func("revision", purpose+" revision `N`", func(s string) error {
-		q.Set("revision", s) // the member checks it
+		if n, err := strconv.ParseInt(s, 10, 64); err != nil || n < 1 {
+			return errors.New("must be a positive number")
+		}
+		q.Set("revision", s)
 		return nil
 	})
 	c.MarkFlagsMutuallyExclusive(timeFlag, "revision")

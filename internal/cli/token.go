@@ -79,6 +79,7 @@ func tokenCreateCommand() *cobra.Command {
 func tokenListCommand() *cobra.Command {
 	return clusterCommand(&cobra.Command{
 		Use:     "list",
+		Aliases: []string{"ls"},
 		Short:   "list the tokens and their rights",
 		Example: "  pontoon token list",
 	}, 0, 0, func(c *call) error {
@@ -86,11 +87,11 @@ func tokenListCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/tokens", nil, &list); err != nil {
 			return err
 		}
-		var rows []string
+		rows := []string{"NAME\tRIGHTS"}
 		for _, t := range list.Tokens {
 			rows = append(rows, t.Name+"\t"+rights(t))
 		}
-		return c.print(list, table(rows))
+		return c.printTable(list, table(rows))
 	})
 }
 

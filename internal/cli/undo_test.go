@@ -76,7 +76,7 @@ func TestUndoLatestDelete(t *testing.T) {
 		`^Deleted 3 keys. To undo this, except for keys with a lease or TTL, run: pontoon undo --prefix app/ --change 6 --endpoints \S+\n`)
 	u.succeed("del jobs/done", "put app/b new", "put app/lock you --ttl 1h", "del app/lock")
 
-	u.run("history --deleted", `^REVISION +TIME +BY +CHANGE +TO UNDO\n6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/ `+
+	u.run("history --deleted", `^6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/ `+
 		` pontoon undo --change 6 --deleted --endpoints \S+\n7 .* deleted jobs/done [^\n]*\n <nil>`)
 	u.run("undo --prefix app/ --yes", `Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
 		`Values .*1 key is back. To reverse this, run: pontoon undo --change 11 `)

@@ -49,3 +49,17 @@ func TestPlanShowsSubfolders(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestValueForTerminal(t *testing.T) {
+	for value, want := range map[string]string{
+		"":                "\n",
+		"blå":             "blå\n",
+		"a\n\n\tb\n":      "a\n\n\tb\n",
+		"\x1b[2J\r\u009b": `\x1b[2J\r\u009b` + "\n",
+		"\x9b\n":          `"\x9b\n"` + "\n",
+	} {
+		if got := forTerminal(value); got != want {
+			t.Errorf("%q is shown as %q, want %q", value, got, want)
+		}
+	}
+}

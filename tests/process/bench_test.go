@@ -2,6 +2,7 @@ package process
 
 import (
 	"encoding/json"
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -52,6 +53,7 @@ func TestBench(t *testing.T) {
 func TestBenchDocs(t *testing.T) {
 	text := harness.ReadFile(t, "../../docs/contributing/bench.md")
 	flags := harness.FlagsOf(t, "bench")
+	maps.Copy(flags, harness.FlagsOf(t, "connection"))
 	for _, m := range regexp.MustCompile("--([a-z][a-z-]*)").FindAllStringSubmatch(text, -1) {
 		if _, ok := flags[m[1]]; !ok && m[1] != "help" {
 			t.Errorf("docs/contributing/bench.md mentions the flag --%s, which does not exist", m[1])

@@ -69,6 +69,9 @@ func TestProcessCommands(t *testing.T) {
 	run(2, "", "put", "--ttl", "10ms", "app/a", "b")
 	run(0, "", "put", "--ttl", "1h", "app/b", "two")
 	run(0, "app/a\napp/b\n", "ls", "app/")
+	run(0, "app/b\n", "ls", "--prefix", "app/b", "--stale")
+	run(0, "", "ls", "--revision", "1")
+	run(0, "two", "get", "app/b", "--stale", "--timeout", "1d")
 	run(0, `app/a\t"\\xff\\n"\napp/b\ttwo\n`, "ls", "--values", "app/")
 	run(0, ` +\d+ +2 +-  app/a\n +\d+ +3 +(1h0m0s|59m\d+s)  app/b\n`, "ls", "-l", "app/")
 
@@ -77,7 +80,7 @@ func TestProcessCommands(t *testing.T) {
 		const want = `^Healthy: 1 of 1 member is up.*\nUndo: .*\nBackups: .*\nID .*\n1 +leader +https://\S+ +0 +\d+ +\S+ +[\d.]+ms +-\n`
 		return p.Wait() == 0 && regexp.MustCompile(want).MatchString(p.Stdout())
 	})
-	run(0, `ID +ROLE .*\n1 +leader +https://\S+ +https://\S+\n`, "members")
+	run(0, `1 +leader +https://\S+ +https://\S+\n`, "members")
 	run(0, `1 https://\S+\n`, "leader")
 	run(4, "", "members", "promote", "7")
 

@@ -26,6 +26,9 @@ func (g generator) writeManPages(path []string, summary string) error {
 	if err := g.write(name+".1.gz", b.Bytes()); err != nil {
 		return err
 	}
+	if len(path) == 0 {
+		commands = append(commands, command{"connection", "flags with which commands connect to a cluster"})
+	}
 	for _, c := range commands {
 		if err := g.writeManPages(append(slices.Clone(path), c.name), c.summary); err != nil {
 			return err
@@ -41,6 +44,9 @@ var headings = map[string]string{
 	"Flags:":              "OPTIONS",
 	"Examples:":           "EXAMPLES",
 }
+
+// groupHeading matches the heading of a group of commands in the main help.
+var groupHeading = regexp.MustCompile(`^[A-Z][a-z ]+ commands:$`)
 
 // command is a line in a list of commands.
 type command struct{ name, summary string }
@@ -61,9 +67,12 @@ func manPage(name, summary, help string) (page string, commands []command) {
 		if line != "" && line[0] != ' ' {
 			section = "DESCRIPTION"
 		}
+		if groupHeading.MatchString(line) {
+			section = "COMMANDS"
+		}
 		sections[section] = append(sections[section], line)
 		m := commandLine.FindStringSubmatch(line)
-		if m != nil && (section == "SYNOPSIS" || section == "COMMANDS") {
+		if m != nil && section == "COMMANDS" {
 			commands = append(commands, command{m[1], m[2]})
 		}
 	}

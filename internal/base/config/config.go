@@ -179,6 +179,8 @@ To add a fourth, add it to the cluster, then start it with --join; pontoon membe
   pontoon members add https://10.0.0.4:12379 --secret-file cluster.secret --endpoints https://10.0.0.1:9121
 
 "pontoon help flags" lists the flags of a member, and "pontoon help COMMAND" explains a command.
+"pontoon help connection" lists the flags with which commands connect to a cluster.
+Write durations as 500ms, 1h30m or 30d, and sizes as 4096, 512KiB or 1GiB. Lists have a header only on a terminal.
 Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
 Exit codes of pontoon status: 0 the cluster is healthy; 3 impaired; 1 unavailable.
 `
@@ -198,7 +200,7 @@ var ErrUsage = errors.New("usage")
 // ErrHelp is returned by Parse if the command line asks for help.
 var ErrHelp = pflag.ErrHelp
 
-// Help returns an overview of the whole program. commands has one line for each command.
+// Help returns an overview of the whole program. commands is the list of commands.
 func Help(commands string) string { return fmt.Sprintf(usageText, commands) }
 
 // FlagsHelp returns the help for the flags of a member.

@@ -47,7 +47,7 @@ type Options struct {
 	Rate      int           `json:"rate"`       // total requests per second; zero means as many as possible
 	Keys      int           `json:"keys"`       // number of keys, which are all equally likely to be requested
 	Prefix    string        `json:"prefix"`     // of all keys that are read or written
-	ValueSize int           `json:"value_size"` // in bytes
+	ValueSize int64         `json:"value_size"` // in bytes
 	Duration  time.Duration `json:"-"`          // how long to start requests
 }
 

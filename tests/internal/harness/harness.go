@@ -131,7 +131,7 @@ func FlagsOf(t *testing.T, command ...string) map[string]string {
 			flags[name] = strings.Join(strings.Fields(value), " ") // the text wraps long lines
 		}
 	}
-	if len(flags) < 10 {
+	if len(flags) < 8 {
 		t.Fatalf("%s: found only the flags %v", help.Name, flags)
 	}
 	return flags
