@@ -112,7 +112,12 @@ func TestProcessCommands(t *testing.T) {
 	stderr(1, "pontoon token update", "token", "create", "web")
 	run(0, `old rights: read "app/"\nnew rights: write "web/"\n`, "token", "update", "web", "--write", "web/")
 	run(1, "", "get", "app/b", "--token", token)
-	run(0, `ptn_web_\w+\n`, "token", "update", "web", "--read", "app/", "--new-secret", "--overlap", "1h")
+	rotate := s.begin("token", "update", "web", "--read", "app/", "--new-secret", "--overlap", "1h")
+	rotate.WantExit(0)
+	rotate.WantLog(`new rights: read "app/"`)
+	if out := rotate.Stdout(); !regexp.MustCompile(`^ptn_web_\w+\n$`).MatchString(out) {
+		t.Errorf("token update printed %q, want only the new secret", out)
+	}
 	run(0, `web\tread "app/"\n`, "token", "update", "web", "--max-keys", "0")
 	writer := strings.TrimSpace(run(0, ".*", "token", "create", "writer", "--write", ""))
 	stderr(0, "the backup omits the tokens", "backup", "-", "--token", writer)
