@@ -76,7 +76,8 @@ func report(t *testing.T, res simulation.Result) {
 //
 //	go test -run 'TestSim$' -sim.seed=17 .                     shows why seed 17 fails, and the end of its trace
 //	go test -run 'TestSim$' -sim.seed=17 -sim.trace=all . | less
-//	make sim SIM='-sim.duration=8h -sim.seed=1000000'          runs for a night, and adds a line to docs/contributing/verification.md
+//	make sim SIM='-sim.duration=8h -sim.seed=1000000'          runs overnight, and adds a row to
+//	                                                           docs/contributing/verification.md
 func TestSim(t *testing.T) {
 	start := time.Now()
 	run := engine.Run{When: start, First: max(*simSeed, 1)}

@@ -28,8 +28,8 @@ type Error struct {
 	Applied *Imported `json:"applied,omitempty"`
 }
 
-// Error returns the detail of an error from a member, because it says all that the title does. Other errors, which have
-// no Type, need both.
+// Error omits the title of an error from a member, because the detail makes it redundant. Other errors, which have no
+// Type, need both the title and the detail.
 func (e *Error) Error() string {
 	switch {
 	case e.Detail == "":

@@ -92,7 +92,7 @@ type PlanValue struct {
 	Current  *string `json:"current,omitempty"`  // nil if the plan creates the key
 	Restored *string `json:"restored,omitempty"` // nil if the plan deletes the key
 
-	// A value that is not UTF-8 is in one of these fields instead, and its field above is nil.
+	// A value that is not UTF-8 is in one of these fields instead, and the corresponding field above is nil.
 	CurrentB64  []byte `json:"current_b64,omitempty"`
 	RestoredB64 []byte `json:"restored_b64,omitempty"`
 }

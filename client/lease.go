@@ -23,7 +23,7 @@ type Lease struct {
 	stopped chan struct{} // closed when the lease is no longer renewed
 }
 
-// defaultTTL is the default for locks and registrations.
+// defaultTTL is the default TTL for locks and registrations.
 const defaultTTL = 10 * time.Second
 
 var errReleased = errors.New("the lease was released")

@@ -46,7 +46,7 @@ func (c *Client) Register(ctx context.Context, key string, value []byte, ttl tim
 	return r.remove(context.WithoutCancel(ctx))
 }
 
-// endsRegistration reports whether an error of registration.hold is permanent.
+// endsRegistration reports whether an error from registration.hold is permanent.
 func endsRegistration(err error) bool {
 	e, is := errors.AsType[*Error](err)
 	if !is {
@@ -56,19 +56,19 @@ func endsRegistration(err error) bool {
 	return !isConflict && !IsTemporary(e) && e.Status < http.StatusInternalServerError
 }
 
-// registration is the state of one call of Client.Register.
+// registration is the state of one call to Client.Register.
 type registration struct {
 	c     *Client
 	key   string
 	value []byte
 	ttl   time.Duration
-	lease string // of the latest write; empty before the first one
+	lease string // the lease of the latest write; empty before the first write
 }
 
-// hold writes the key, and returns nil when its lease is no longer renewed. If the reason persists, the next call
-// returns it.
+// hold writes the key, and returns nil when its lease is no longer renewed. If the cause persists, the next call
+// returns it as an error.
 //
-// The first write replaces whatever an earlier process has left. Later writes replace only the same value. The lease
+// The first write replaces whatever an earlier process wrote. Later writes replace only the same value. The lease
 // does not show whose key it is, because a restore or a write whose response was lost gives the key an unknown lease.
 func (r *registration) hold(ctx context.Context) error {
 	o := WriteOptions{TTL: r.ttl}

@@ -12,7 +12,7 @@ import (
 	"pontoon/api"
 )
 
-// Register returns only after a permanent error, and does not overwrite the value of another client.
+// Register returns only after a permanent error, and does not overwrite another client's value.
 func TestRegister(t *testing.T) {
 	fails := func(code api.Code) member { return failsWith(code, api.OutcomeNotApplied) }
 	put := responds(201, `{"lease":"5","mod_revision":7}`)
@@ -22,9 +22,9 @@ func TestRegister(t *testing.T) {
 	absent := fails(api.CodeKeyNotFound)
 	for _, row := range []struct {
 		name       string
-		outage     member        // It responds for one minute.
+		outage     member        // This member responds for one minute.
 		from       time.Duration // The outage starts at this time.
-		script     []member      // They respond at other times. All further requests succeed.
+		script     []member      // These members respond at other times. All further requests succeed.
 		conditions []string      // The script receives writes with these conditions.
 		want       error
 	}{

@@ -155,7 +155,7 @@ export async function register(key, text, work) {
     return await work()
   } finally {
     stop.abort()
-    const timer = setTimeout(() => requests.abort(), 2000) // if the key cannot be deleted in this time, it expires
+    const timer = setTimeout(() => requests.abort(), 2000) // if the key cannot be deleted by then, it expires
     await ended
     clearTimeout(timer)
   }
@@ -187,7 +187,7 @@ async function keepRegistered(key, value, stop, signal) {
 // isTemporary reports whether the cause of an error is an outage, a conflict or a full store.
 const isTemporary = error => !(error instanceof Rejected) || [409, 412, 507].includes(error.status)
 
-// renewRegistration renews a lease, or writes the key if there is none. It returns the path of the key's lease.
+// renewRegistration renews a lease, or writes the key if there is no lease. It returns the path of the key's lease.
 async function renewRegistration(key, value, lease, signal) {
   let headers
   if (lease) {

@@ -169,7 +169,7 @@ def register(key, text):
         yield
     finally:
         stop.set()
-        thread.join(2)  # if the key cannot be deleted in this time, it expires
+        thread.join(2)  # if the key cannot be deleted by then, it expires
 
 
 def keep_registered(key, value, stop):
@@ -201,7 +201,7 @@ def is_temporary(error):
 
 
 def renew_registration(key, value, lease):
-    """Renews a lease, or writes the key if there is none. Returns the path of the key's lease."""
+    """Renews a lease, or writes the key if there is no lease. Returns the path of the key's lease."""
     unchanged = {}
     if lease:
         status, _, _ = call("PUT", lease, accept=[404])

@@ -90,7 +90,7 @@ func (c *call) execute(run func(*call) error) error {
 	}
 
 	var err error
-	if c.Name() != "register" && c.Name() != "watch" { // they log in with keepTrying
+	if c.Name() != "register" && c.Name() != "watch" { // these two log in through keepTrying
 		err = c.logIn(ctx)
 	}
 	if err == nil {
@@ -286,7 +286,7 @@ func (c *call) warn(format string, args ...any) {
 	c.PrintErrln("pontoon:", strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", "; "))
 }
 
-// printTable is like print, for a text whose first line is a header. Only a terminal gets the header.
+// printTable is like print, for text whose first line is a header. Only a terminal gets the header.
 func (c *call) printTable(v any, text string) error {
 	if !isTerminal(c.OutOrStdout()) {
 		_, text, _ = strings.Cut(text, "\n")

@@ -19,7 +19,7 @@ import (
 )
 
 // This file implements the connection options that etcd operators need: etcd's default address, client certificates and
-// passwords. It also notices that no member is running, and repeats the connection flags in suggested commands.
+// passwords. It also detects when no member is running, and repeats the connection flags in suggested commands.
 
 const (
 	etcdEndpoint = "127.0.0.1:2379"
@@ -68,7 +68,8 @@ func listens(addr string) bool {
 
 var errNoMember = errors.New("no member is running at a default address on this machine")
 
-const noMemberHint = "start one with pontoon or pontoon demo, or name your cluster with --endpoints or PONTOON_ENDPOINTS"
+const noMemberHint = "start one with pontoon or pontoon demo, " +
+	"or name your cluster with --endpoints or PONTOON_ENDPOINTS"
 
 // traceConnections returns a context whose requests set c.connected.
 func (c *call) traceConnections(ctx context.Context) context.Context {
@@ -118,8 +119,8 @@ func (c *call) logIn(ctx context.Context) error {
 	return err
 }
 
-// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in the
-// meantime.
+// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in
+// the meantime.
 func (c *call) keepTrying(ctx context.Context, work func() error) error {
 	for {
 		err := c.logIn(ctx)

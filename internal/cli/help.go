@@ -55,14 +55,14 @@ func listCommands(root *cobra.Command) string {
 	return b.String()
 }
 
-// connectionFlagSet returns only the flags for the connection.
+// connectionFlagSet returns only the connection flags.
 func connectionFlagSet() *pflag.FlagSet {
 	c := &cobra.Command{}
 	connectionOptions(c)
 	return c.Flags()
 }
 
-// connectionTopic returns a help topic, which for cobra is a command that cannot run.
+// connectionTopic returns a help topic, which cobra represents as a command that cannot run.
 func connectionTopic() *cobra.Command {
 	return &cobra.Command{
 		Use: "connection",

@@ -35,7 +35,7 @@ func stdin(c *cobra.Command) io.ReadCloser {
 	return r
 }
 
-// defaultTTL is how long a lock or a registered key exists after its process was killed, unless --ttl is set.
+// defaultTTL is how long a lock or a registered key remains after its process is killed, unless --ttl is set.
 const defaultTTL = 10 * time.Second
 
 // checkTTL returns a usage error if the cluster would reject the value of --ttl.
@@ -51,7 +51,7 @@ func checkTTL(ttl time.Duration) error {
 // adds no time, because the lock may also have been deleted.
 func terminateGrace(ttl time.Duration) time.Duration { return min(ttl, defaultTTL) * 8 / 100 }
 
-// run runs the command after --. Signals to this process are forwarded; then the command may take any time to end.
+// run runs the command after --. It forwards signals to the command, and does not limit how long it takes to exit.
 func (c *call) run(in io.Reader, env ...string) error {
 	return c.runWhile(context.WithoutCancel(c.Context()), terminateGrace(defaultTTL), in, env...)
 }
@@ -117,7 +117,7 @@ func sameExitCode(err error) error {
 	return &exitError{ended.ExitCode(), ""}
 }
 
-// killedBy returns the signal that has killed a command, given its error, or 0 if there was none.
+// killedBy returns the signal that killed a command, given its error, or 0 if there was none.
 func killedBy(err error) syscall.Signal {
 	if ended, is := errors.AsType[*exec.ExitError](err); is {
 		if status, is := ended.Sys().(syscall.WaitStatus); is && status.Signaled() {
@@ -146,7 +146,8 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is stil
   pontoon lock --wait 0 locks/backup -- pontoon backup nightly.ndjson`,
 	}
 	config.DurationVar(c.Flags(), &ttl, "ttl", defaultTTL, "how long the lock stays taken if this process is killed")
-	config.DurationVar(c.Flags(), &wait, "wait", 0, "how long to wait if the lock is taken; 0 does not wait (default: no limit)")
+	config.DurationVar(c.Flags(), &wait, "wait", 0,
+		"how long to wait if the lock is taken; 0 does not wait (default: no limit)")
 	return clusterCommand(c, 1, 1, func(c *call) error {
 		if len(c.argv) == 0 {
 			return &exitError{2, "missing command: pontoon lock NAME -- CMD ..."}
@@ -196,7 +197,7 @@ func (c *call) acquire(name string, ttl, wait time.Duration) (*client.Lock, erro
 }
 
 // lockWithin is like Client.Lock, but the context limits only the wait. A command still needs its lock while it is
-// ending after a signal.
+// shutting down after a signal.
 func (c *call) lockWithin(waiting context.Context, name string, o *client.LockOptions) (*client.Lock, error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(waiting))
 	detach := context.AfterFunc(waiting, cancel)
@@ -222,7 +223,7 @@ func (c *call) runLocked(lock *client.Lock, ttl time.Duration) error {
 	if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
 		return &exitError{1, fmt.Sprintf("lost the lock and terminated %s: %v", c.argv[0], lost)}
 	}
-	releaseErr := lock.Release() // also after a failure
+	releaseErr := lock.Release() // even if the command failed
 	if err == nil && errors.Is(releaseErr, api.CodeLeaseNotFound) {
 		return &exitError{1, fmt.Sprintf("lost the lock while %s was running", c.argv[0])}
 	}
@@ -267,7 +268,7 @@ This causes a warning, but never stops CMD. The exit code is that of CMD.`,
 	})
 }
 
-// register keeps the key in the arguments registered until ctx ends. It returns only permanent errors.
+// register keeps the key given on the command line registered until ctx ends. It returns only permanent errors.
 func (c *call) register(ctx context.Context, ttl time.Duration) error {
 	return c.keepTrying(ctx, func() error {
 		err := c.Register(ctx, c.args[0], []byte(c.args[1]), ttl)

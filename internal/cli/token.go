@@ -149,7 +149,8 @@ can replace it everywhere. Leases and locks are kept.`,
 	allow.define(f)
 	f.BoolVar(&u.NewSecret, "new-secret", false, "replace the secret, and print the new one")
 	config.DurationVar(f, &overlap, "overlap", 0, "how long the former secret remains valid")
-	config.SizeVar(f, &maxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes; 0: no limit")
+	config.SizeVar(f, &maxBytes, "max-bytes", 0,
+		"limit the size of all keys and values under its --write prefixes; 0: no limit")
 	f.Int64Var(&maxKeys, "max-keys", 0, "limit the number of these keys; 0: no limit")
 	return clusterCommand(c, 1, 1, func(c *call) error {
 		if allow.given(f) {

@@ -24,7 +24,7 @@ await register("JavaScript", "up", () => process.stdin.toArray())
 process.exitCode = 7`
 )
 
-// The command and the example programs react alike to an outage, a deleted key and an edited key.
+// The command and the example programs react the same way to an outage, a deleted key and an edited key.
 func TestRegistrations(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "sh", "cat", "python3", "node")

@@ -65,7 +65,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	return time.ParseDuration(s)
 }
 
-// duration is the value of a flag from DurationVar.
+// duration is the value of a flag defined by DurationVar.
 type duration time.Duration
 
 func (d *duration) String() string {

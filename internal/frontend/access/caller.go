@@ -74,7 +74,7 @@ type Credentials struct {
 type Caller struct {
 	Credentials
 	Access *Access
-	Token  *kv.Token // as Authorize found it, and nil before; see also CurrentRights
+	Token  *kv.Token // the token that Authorize found, or nil until then; see also CurrentRights
 
 	used *usedRights // nil if HasAllRights, because those rights cannot change
 }

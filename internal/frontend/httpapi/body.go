@@ -168,7 +168,7 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 	return body, readFields(kvjson.NewReader(body), fields, required)
 }
 
-// readFields reads the next JSON object into fields. required names a field that must be present, unless it is empty.
+// readFields reads the next JSON object into fields. If required is not empty, it names a field that must be present.
 func readFields(r *kvjson.Reader, fields map[string]any, required string) error {
 	seen, err := r.Object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
 		switch into := fields[name].(type) {

@@ -57,8 +57,8 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 		return nil, kv.Result{}, err
 	}
 	command := kv.Command{Op: kv.OpTxn, Txn: txn}
-	// Storing the results of clients that can only read would add entries to the log. A write always keeps its key,
-	// because this member may not know yet that the client has received the right.
+	// Storing the results of clients that can only read would add entries to the log. A write always keeps its
+	// idempotency key, because this member may not know yet that the client has been granted write access.
 	if !command.ReadOnly() || c.req.CanWrite() {
 		command.IdempotencyKey = c.idempotencyKey(*buf)
 	}

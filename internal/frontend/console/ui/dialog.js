@@ -4,7 +4,7 @@ import {$, el} from './lib.js';
 
 const isDangerous = action => /^(Delete|Remove)/.test(action);
 
-// ask shows a dialog, and returns the action that the user has chosen; '' if none. It adds a button that closes the
+// ask shows a dialog, and returns the action that the user chose, or '' if none. It adds a button that closes the
 // dialog, unless an action such as "Keep editing" serves that purpose.
 export function ask(question, content, ...actions) {
   const buttons = actions.map(value =>

@@ -2,7 +2,7 @@
 
 import {el, narrow, plural} from './lib.js';
 
-const shownBytes = 64 << 10; // of a value that is shown as strings or hex
+const shownBytes = 64 << 10; // how much of a value is shown as strings or hex
 const shownDifferences = 12; // lines
 const maxComparisons = 250000; // pairs of lines
 
@@ -34,7 +34,7 @@ export function brokenJSON(before, after) {
 }
 
 // isBinary reports whether a value is not UTF-8, or has control characters other than white space and escape. The
-// encoding alone does not tell, because small protobuf messages are often valid UTF-8.
+// encoding alone is not enough, because small protobuf messages are often valid UTF-8.
 export const isBinary = entry => entry.value === undefined || /[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(entry.value);
 export const isPlain = entry => !isBinary(entry) && !entry.value.includes('\r'); // text fields preserve it
 

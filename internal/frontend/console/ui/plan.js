@@ -93,7 +93,7 @@ function versionsOf(item) {
 
 const describeValue = item => el('div', {className: 'diff'}, ...diff(...versionsOf(item)));
 
-// describeBrokenJSON warns of each of the plan's values that replaces valid JSON with invalid JSON.
+// describeBrokenJSON warns about each of the plan's values that replaces valid JSON with invalid JSON.
 function describeBrokenJSON({values = []}) {
   return values.flatMap(item => {
     const reason = brokenJSON(...versionsOf(item));
