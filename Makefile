@@ -79,7 +79,7 @@ release-data: ## save a data directory of this version, which all later versions
 	@test -z "$$(git tag --list v$(VERSION))" || { echo '$(VERSION) is already tagged: set a new version in main.go' >&2; exit 2; }
 	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep
 
-generate: ## update docs/*.gen.md, and deploy/kubernetes.yaml, which needs helm
+generate: ## update docs/*.gen.md, docs/performance.svg, and deploy/kubernetes.yaml, which needs helm
 	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy ./internal/frontend/httpapi -update
 
 pictures: ## update the screenshots in docs from a running demo; needs Chromium
