@@ -90,7 +90,7 @@ func (c *call) execute(run func(*call) error) error {
 	}
 
 	var err error
-	if c.Name() != "register" && c.Name() != "watch" { // these two log in through keepTrying
+	if !c.outlastsOutages() { // otherwise, keepTrying logs in
 		err = c.logIn(ctx)
 	}
 	if err == nil {

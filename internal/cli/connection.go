@@ -94,7 +94,7 @@ func (c *call) foundNoMember(err error) bool {
 func (c *call) handleRetry(err error) {
 	if c.foundNoMember(err) {
 		err = errNoMember
-		isService := c.argv != nil || c.Name() == "register" // it may start before the member does
+		isService := c.argv != nil || c.outlastsOutages() // it may start before the member does
 		if !isService && !c.Flags().Changed("timeout") {
 			c.giveUp(err)
 			return
@@ -118,6 +118,9 @@ func (c *call) logIn(ctx context.Context) error {
 	c.Client, err = client.New(*c.options)
 	return err
 }
+
+// outlastsOutages reports whether the command uses keepTrying.
+func (c *call) outlastsOutages() bool { return c.Name() == "register" || c.Name() == "watch" }
 
 // keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in
 // the meantime.

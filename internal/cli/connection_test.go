@@ -57,6 +57,7 @@ func TestCommandGivesUpOnlyWithoutACluster(t *testing.T) {
 		{line: "get --endpoints 127.0.0.1:9121"},
 		{line: "get --timeout 10s"},
 		{line: "register"},
+		{line: "watch"},
 	} {
 		c := &call{Command: &cobra.Command{Use: x.line}}
 		c.options = connectionOptions(c.Command)

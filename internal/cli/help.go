@@ -71,7 +71,7 @@ set as environment variables: PONTOON_SECRET_FILE is --secret-file. A flag takes
 
 Without --endpoints, a command looks on 127.0.0.1 for a single member (port 9121) or the demo (ports 12380,
 22380 and 32380). It uses etcd's port 2379 if only that one is open. If none is open, the command gives up
-within about two seconds, unless you set --timeout, or it registers a key or runs a program.
+within about two seconds, unless you set --timeout, or it watches, registers a key or runs a program.
 
 Flags:
 ` + connectionFlagSet().FlagUsagesWrapped(110),
