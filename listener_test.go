@@ -475,6 +475,9 @@ func TestCommandsWithClientCertificate(t *testing.T) {
 	wantCommand(t, "restore --yes "+backup+to, 0, "")
 	wantCommand(t, "get app/a"+to, 0, "one")
 	wantCommand(t, "token list"+to, 1, "use etcdctl")
+	wantCommand(t, "lock job"+to+" -- true", 1, "PONTOON_LISTEN_CLIENT")
+	wantCommand(t, "register job up"+to, 1, "PONTOON_LISTEN_CLIENT")
+	wantCommand(t, "get job"+to, 4, "does not exist")
 
 	foreign := newTestCA(t)
 	foreign.issue("client")

@@ -92,6 +92,9 @@ func (r *registration) hold(ctx context.Context) error {
 	}
 	r.lease = lease.ID
 	<-lease.stopped
+	if cause := context.Cause(lease.ctx); errors.Is(cause, api.CodePathNotFound) {
+		return cause // etcd's client URL would accept the next write too, but no renewal
+	}
 	return nil
 }
 

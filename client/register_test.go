@@ -37,6 +37,7 @@ func TestRegister(t *testing.T) {
 		{"deleted", nil, 0, []member{put, gone, absent, put}, []string{"", "*"}, nil},
 		{"restored", nil, 0, []member{put, gone, same, put}, []string{"", `"8"`}, nil},
 		{"rights reduced", nil, 0, []member{put, gone, fails(api.CodeForbidden)}, []string{""}, api.CodeForbidden},
+		{"etcd port", nil, 0, []member{put, fails(api.CodePathNotFound)}, []string{""}, api.CodePathNotFound},
 		{"invalid token", nil, 0, []member{fails(api.CodeUnauthenticated)}, []string{""}, api.CodeUnauthenticated},
 	} {
 		t.Run(row.name, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net/http"
 	"os"
 	"os/exec"
 	"runtime"
@@ -44,6 +45,16 @@ func checkTTL(ttl time.Duration) error {
 		return &exitError{2, fmt.Sprintf("--ttl must be between 1s and 365d, not %v", ttl)}
 	}
 	return nil
+}
+
+// checkServesLeases returns an error if the cluster is unavailable, or if the endpoint is etcd's client URL. A key with
+// a TTL can be written there, but its lease can be neither renewed nor revoked.
+func (c *call) checkServesLeases(ctx context.Context) error {
+	err := c.Do(ctx, http.MethodGet, "/v1/leases/1", nil, nil)
+	if errors.Is(err, api.CodePathNotFound) || client.IsTemporary(err) {
+		return err
+	}
+	return nil // it does not matter whether this lease exists, or whether the client may read it
 }
 
 // terminateGrace returns the time between SIGTERM and SIGKILL for a command whose lock is lost. The context of a lock
@@ -161,6 +172,9 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is stil
 		if err := checkTTL(ttl); err != nil {
 			return err
 		}
+		if err := c.checkServesLeases(c.Context()); err != nil {
+			return err
+		}
 		lock, err := c.acquire(c.args[0], ttl, wait)
 		if err != nil {
 			return err
@@ -271,6 +285,9 @@ This causes a warning, but never stops CMD. The exit code is that of CMD.`,
 // register keeps the key given on the command line registered until ctx ends. It returns only permanent errors.
 func (c *call) register(ctx context.Context, ttl time.Duration) error {
 	return c.keepTrying(ctx, func() error {
+		if err := c.checkServesLeases(ctx); err != nil {
+			return err
+		}
 		err := c.Register(ctx, c.args[0], []byte(c.args[1]), ttl)
 		if err != nil && ctx.Err() != nil {
 			c.warn("%v", err)
