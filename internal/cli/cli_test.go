@@ -121,6 +121,7 @@ func TestCommands(t *testing.T) {
 		{"put -ttl 0s a b", 2, "", "--ttl must be positive, not 0s"},
 		{"get a -timeout=-1s", 2, "", "--timeout must be positive, not -1s"},
 		{"del", 2, "", "--prefix P"},
+		{"token update web", 2, "", "nothing to change"},
 		{"lock a", 2, "", "-- CMD"},
 		{"ca", 2, "", "PONTOON_SECRET_FILE"},
 		{"ca isue", 2, "", "did you mean pontoon ca issue?"},

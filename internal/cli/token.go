@@ -24,8 +24,8 @@ type rightsFlags struct {
 }
 
 func (r *rightsFlags) define(f *pflag.FlagSet) {
-	f.StringArrayVar(&r.read, "read", nil, "allow reading keys that start with `P` (\"\" for all keys); can be repeated")
-	f.StringArrayVar(&r.write, "write", nil, "allow reading and writing keys that start with `P`; can be repeated")
+	f.StringArrayVar(&r.read, "read", nil, "allow reading keys that start with `P`; \"\" means all keys (repeatable)")
+	f.StringArrayVar(&r.write, "write", nil, "allow reading and writing keys that start with `P` (repeatable)")
 	f.BoolVar(&r.cluster, "cluster", false, "allow changing members and leadership")
 	f.BoolVar(&r.tokens, "tokens", false, "allow managing tokens with at most its own rights")
 }
@@ -139,8 +139,8 @@ If you pass --read, --write, --cluster or --tokens, they replace all rights of t
 the rights that it should keep. The change applies at once, and the old and new rights are printed.
 Without these flags, the rights stay the same.
 
-A new secret is printed. With --overlap, the former one remains valid for this time, so that you
-can replace it everywhere. Leases and locks are kept.`,
+--new-secret prints a new secret. With --overlap, the former one remains valid for this time, so that
+you can replace it everywhere. Leases and locks are kept.`,
 		Example: `  pontoon token update web --write web/ --read flags/
   pontoon token update web --new-secret --overlap 24h
   pontoon token update web --max-bytes 1GiB`,
@@ -166,7 +166,7 @@ can replace it everywhere. Leases and locks are kept.`,
 			u.MaxKeys = &maxKeys
 		}
 		if u == (api.TokenUpdate{}) {
-			return usage(c.Command)
+			return &exitError{2, "nothing to change: add a flag such as --read, --write, --new-secret or --max-bytes"}
 		}
 		return c.updateToken(c.args[0], u)
 	})
