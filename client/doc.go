@@ -27,6 +27,12 @@
 // once, because it has an Idempotency-Key. If the time is over before any response, and the write
 // may have taken effect or may still do so, the error's Outcome is [api.OutcomeUnknown].
 //
+// # Outages
+//
+// [Client.Register], [Client.Follow], [Client.Lock] and [Client.Elect] keep trying until their context
+// ends, even if no member has ever responded. A wrong address or CA certificate looks like an outage,
+// so set Options.OnRetry to log the reason.
+//
 // # Limitations
 //
 // The members store the result of each write for some time, so that it takes effect only once. They

@@ -83,6 +83,17 @@ func newFake(t *testing.T, answers ...member) (*Client, *fake) {
 
 func down(*http.Request) (*http.Response, error) { return nil, errors.New("connection refused") }
 
+// downFor is down from now on for the given time, and then responds as m.
+func downFor(d time.Duration, m member) member {
+	began := time.Now()
+	return func(req *http.Request) (*http.Response, error) {
+		if time.Since(began) < d {
+			return down(req)
+		}
+		return m(req)
+	}
+}
+
 // frozen accepts a request but does not respond.
 func frozen(req *http.Request) (*http.Response, error) {
 	connect(req)

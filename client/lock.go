@@ -31,8 +31,8 @@ type LockOptions struct {
 }
 
 // Lock waits until it can acquire the lock. It is held until ctx ends, so ctx must not be limited
-// to this call. The wait continues if members fail, once one has responded. The order of waiting
-// clients is not defined.
+// to this call. Unless Try is set, it also waits while the cluster is unavailable. The order of
+// waiting clients is not defined.
 //
 // Locks that are taken through etcd's API are independent, unless the key ends with a slash: the
 // key "report/" and etcd's lock "report" exclude each other.
@@ -48,7 +48,7 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 		o = &LockOptions{}
 	}
 	write := WriteOptions{IfAbsent: true, TTL: cmp.Or(o.TTL, defaultTTL)}
-	for waits := false; ; waits = true {
+	for {
 		lease, revision, err := c.putWithLease(ctx, key, o.Value, &write)
 		if err == nil {
 			lock := &Lock{Lease: lease, Key: key, Fence: revision}
@@ -67,8 +67,9 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 		taken, _ := errors.AsType[*Error](err)
 		if errors.Is(err, api.CodePreconditionFailed) && !o.Try {
 			err = c.waitForDelete(ctx, key, taken.CurrentRevision)
-		} else if waits && ctx.Err() == nil && IsTemporary(err) {
-			err = nil
+		}
+		if !o.Try && ctx.Err() == nil && IsTemporary(err) {
+			continue
 		}
 		if err != nil {
 			return nil, err
@@ -177,11 +178,8 @@ func (l *Lock) Write(ctx context.Context, ops ...Op) error {
 // ends, or with the error of lead if that returns while it holds the lock. Other clients can read
 // the key to find the leader.
 func (c *Client) Elect(ctx context.Context, key string, o *LockOptions, lead func(context.Context, *Lock) error) error {
-	for led := false; ; led = true {
+	for {
 		lock, err := c.Lock(ctx, key, o)
-		if led && ctx.Err() == nil && IsTemporary(err) {
-			continue
-		}
 		if err != nil {
 			return err
 		}

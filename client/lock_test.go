@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"pontoon/api"
 )
 
 // If the key of a lock is deleted while its client waits for a client of etcd's API, Lock starts over with a new key.
@@ -54,6 +56,29 @@ func TestLockKeyDeletedWhileWaiting(t *testing.T) {
 					t.Errorf("the lock has the key of revision %d, want 9", lock.Fence)
 				}
 			})
+		})
+	}
+}
+
+// Only a client that has set Try stops waiting for a lock because of an outage.
+func TestLockWaitsDuringOutage(t *testing.T) {
+	created := responds(201, `{"lease":"5","mod_revision":7}`)
+	taken := failsWith(api.CodePreconditionFailed, api.OutcomeNotApplied)
+	for _, row := range []struct {
+		name  string
+		first member
+		try   bool
+	}{
+		{"at the start", down, false},
+		{"before the watch", taken, false},
+		{"try", down, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cl, _ := newFake(t, then(row.first, downFor(time.Minute, created)))
+			_, err := cl.Lock(t.Context(), "l", &LockOptions{Try: row.try})
+			if (err != nil) != row.try {
+				t.Errorf("%s: the error is %v", row.name, err)
+			}
 		})
 	}
 }

@@ -43,9 +43,9 @@ type WatchOptions struct {
 
 // Watch returns the changes of a range, in order and each exactly once. An [api.Change] has all
 // events of one revision. If a member fails, the watch resumes on another one, however long that
-// takes; only the first response must arrive within the timeout. The loop ends with an error if the
-// context ends, if the cluster rejects the request, or if changes are no longer available and
-// neither Initial nor AllowGaps is set (api.CodeRevisionCompacted).
+// takes. Unless Initial is set, the first response must arrive within the timeout. The loop ends with
+// an error if the context ends, if the cluster rejects the request, or if changes are no longer
+// available and neither Initial nor AllowGaps is set (api.CodeRevisionCompacted).
 //
 //	for change, err := range c.Watch(ctx, client.Range{Prefix: "app/"}, nil) {
 //
@@ -72,7 +72,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 			case errors.Is(err, api.CodeRevisionCompacted) && (o.Initial || o.AllowGaps):
 				w.missing = max(w.missing, w.from)
 				w.from = 0
-			case ctx.Err() == nil && w.connected && IsTemporary(err):
+			case ctx.Err() == nil && (w.connected || o.Initial) && IsTemporary(err):
 			default:
 				yield(api.Change{}, err)
 				return
@@ -81,9 +81,9 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 	}
 }
 
-// Follow returns all keys of a range, first immediately and then after each change. It resumes like
-// [Client.Watch]. Changes that happen during the loop body are returned together. It reads the
-// entire range each time, so use Watch for large ranges that change often.
+// Follow returns all keys of a range, first immediately and then after each change. While the cluster is
+// unavailable, even at the start, it keeps trying. Changes that happen during the loop body are returned
+// together. It reads the entire range each time, so use [Client.Watch] for large ranges that change often.
 //
 //	for config, err := range c.Follow(ctx, client.Range{Prefix: "config/"}) {
 func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, error] {

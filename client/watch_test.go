@@ -195,3 +195,17 @@ func TestFollow(t *testing.T) {
 		}
 	})
 }
+
+func TestFollowStartsDuringOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		up := then(streams(false, change(8, `,"initial":true`)), responds(200, `{"revision":8}`))
+		cl, _ := newFake(t, downFor(time.Minute, up))
+		for list, err := range cl.Follow(t.Context(), Range{Prefix: "x"}) {
+			if err != nil || list.Revision != 8 {
+				t.Errorf("got %v, %v", list, err)
+			}
+			return
+		}
+		t.Error("Follow returned nothing")
+	})
+}

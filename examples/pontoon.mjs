@@ -24,6 +24,7 @@ const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:
   .map(member => member.replace(/\/$/, ""))
   .map(member => member.includes("://") ? member : `http${ca ? "s" : ""}://${member}`)
 const TTL = 10_000 // milliseconds until a lock or a registration expires if its process dies
+const HELD = 0.9 * TTL // how long a lock is safe to use after a request; the cluster's clock may be slightly faster
 const RETRY_STATUSES = [429, 500, 502, 503, 504]
 
 // send sends a request to the first member, and returns the response. If the member fails, send moves it to the end of
@@ -208,35 +209,47 @@ async function renewRegistration(key, value, lease, signal) {
 // The fencing token increases with each holder. Writes to other systems should contain it, so that they can reject
 // previous holders. For writes to Pontoon, use a transaction with the condition { key: name, create_revision: fence }.
 export async function lock(name, work) {
-  let deadline, timer, response
-  for (;;) {
-    // The cluster starts to count the TTL later, but its clock may be slightly faster.
-    deadline = performance.now() + 0.9 * TTL
-    response = await call("PUT", `${pathOf(name)}?ttl=${TTL}ms`,
-      { body: hostname(), headers: { "If-None-Match": "*" }, accept: [412] })
-    if (response.status !== 412) break
-    try { // wait for a change, for up to 5 seconds
-      const headers = { Prefer: "wait=5", "If-None-Match": response.headers.etag }
-      await read(await send("GET", pathOf(name), { headers, timeout: 8000 }))
-    } catch {
-      await sleep(100)
-    }
-  }
+  const { response, sent } = await acquire(name)
+  let deadline = sent + HELD
+  let timer
   const lease = "/v1/leases/" + response.headers["kv-lease"], lost = new AbortController()
   const renew = async () => {
     const now = performance.now()
     if (now >= deadline) return lost.abort(new Error(`lost the lock ${name}`))
     const timeout = Math.min(2000, Math.ceil(deadline - now))
     const status = await send("PUT", lease, { timeout }).then(r => r.resume().statusCode, () => 0)
-    if (status) deadline = status === 200 ? now + 0.9 * TTL : 0
+    if (status) deadline = status === 200 ? now + HELD : 0
     timer = setTimeout(renew, status === 200 ? TTL / 3 : 100)
   }
-  timer = setTimeout(renew, TTL / 3)
+  timer = setTimeout(renew, Math.max(0, sent + TTL / 3 - performance.now())) // retries may have used up this time
   try {
     return await work(Number(response.headers.etag.replaceAll('"', "")), lost.signal)
   } finally {
     clearTimeout(timer)
     await call("DELETE", lease, { accept: [404] }).catch(() => {}) // the lease then ends after its TTL
+  }
+}
+
+// acquire waits until it has created the key of a lock, even in an outage. It returns the response, and the time at
+// which the request was first sent.
+async function acquire(name) {
+  const create = { body: hostname(), headers: { "If-None-Match": "*" }, accept: [412] }
+  let warned = false
+  for (;;) {
+    const sent = performance.now()
+    const response = await call("PUT", `${pathOf(name)}?ttl=${TTL}ms`, create).catch(error => {
+      if (error instanceof Rejected) throw error
+      if (!warned) console.error(`could not acquire the lock ${name}; retrying: ${error.message}`)
+      warned = true
+    })
+    if (!response) continue
+    if (response.status !== 412 && performance.now() < sent + HELD) return { response, sent }
+    try { // wait for a change, for up to 5 seconds
+      const headers = { Prefer: "wait=5", "If-None-Match": response.headers.etag }
+      await read(await send("GET", pathOf(name), { headers, timeout: 8000 }))
+    } catch {
+      await sleep(100)
+    }
   }
 }
 

@@ -225,6 +225,7 @@ class Lease:
         self.etag, self.id = headers["ETag"], headers["Kv-Lease"]
         # The cluster starts to count the TTL later, but its clock may be slightly faster.
         self.deadline = sent + 0.9 * TTL if status < 300 else 0
+        self.first_renewal = sent + TTL / 3  # retries may have used up this time
         self.released = threading.Event()
 
     def held(self):
@@ -233,7 +234,7 @@ class Lease:
 
     def keep_alive(self):
         """Renews the lease until it is released or lost."""
-        pause = TTL / 3
+        pause = self.first_renewal - time.monotonic()
         while self.held() and not self.released.wait(pause):
             sent = time.monotonic()
             try:
@@ -254,9 +255,16 @@ class Lease:
 
 
 def lock(name):
-    """Waits for a lock and returns it, for a `with` block. `pontoon lock` uses the same locks."""
+    """Waits for a lock, even in an outage, and returns it for a `with` block. `pontoon lock` uses the same locks."""
+    warned = False
     while True:
-        lease = Lease(name, os.uname().nodename, If_None_Match="*")
+        try:
+            lease = Lease(name, os.uname().nodename, If_None_Match="*")
+        except NO_RESPONSE as error:
+            if not warned:
+                print(f"could not acquire the lock {name}; retrying: {error}", file=sys.stderr)
+            warned = True
+            continue
         if lease.held():
             return lease
         try:  # wait for a change, for up to 5 seconds

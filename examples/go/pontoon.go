@@ -32,6 +32,7 @@ func main() {
 		Endpoints: strings.Split(endpoints, ","),
 		CAFile:    os.Getenv("PONTOON_CA"),
 		Token:     os.Getenv("PONTOON_TOKEN"),
+		OnRetry:   func(err error) { log.Printf("%v; retrying", err) },
 	})
 	if err != nil {
 		log.Fatal(err)

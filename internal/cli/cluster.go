@@ -145,7 +145,7 @@ func connectionOptions(c *cobra.Command) *client.Options {
 	f.SortFlags = false
 	f.StringSliceVar(&o.Endpoints, "endpoints", nil,
 		"client `addresses` of members, or etcd's client URLs if they run with etcd's flags")
-	f.StringVar(&o.SecretFile, "secret-file", "", "`file` with the cluster secret, for full access")
+	f.StringVar(&o.SecretFile, "secret-file", "", "`file` with the cluster secret, for full access unless a token is set")
 	f.StringVar(&o.Token, "token", "", "access `token`")
 	f.String("user", "", "`name:password` of an etcd user, to log in at etcd's client URL")
 	f.StringVar(&o.CAFile, "ca", "", "CA certificate `file`, as printed by pontoon ca (also --cacert)")

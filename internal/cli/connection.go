@@ -120,7 +120,12 @@ func (c *call) logIn(ctx context.Context) error {
 }
 
 // outlastsOutages reports whether the command uses keepTrying.
-func (c *call) outlastsOutages() bool { return c.Name() == "register" || c.Name() == "watch" }
+func (c *call) outlastsOutages() bool {
+	if c.Name() == "lock" {
+		return !c.Flags().Changed("wait")
+	}
+	return c.Name() == "register" || c.Name() == "watch"
+}
 
 // keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in
 // the meantime.

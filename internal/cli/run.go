@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -152,6 +153,8 @@ The environment variable PONTOON_FENCE of the command is a fencing token that in
 holder: a system that rejects lower tokens is safe from previous holders. If the lock is lost, the
 command is terminated (SIGTERM, then SIGKILL). A lock survives an outage of up to half its --ttl.
 
+If the cluster is unavailable at the start, keep trying. With --wait, fail after --timeout instead.
+
 The exit code is that of the command, 1 if the lock was lost, or 4 if it is still taken after --wait.`,
 		Example: `  pontoon lock --ttl 5m locks/report -- ./report.sh
   pontoon lock --wait 0 locks/backup -- pontoon backup nightly.ndjson`,
@@ -172,9 +175,6 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is stil
 		if err := checkTTL(ttl); err != nil {
 			return err
 		}
-		if err := c.checkServesLeases(c.Context()); err != nil {
-			return err
-		}
 		lock, err := c.acquire(c.args[0], ttl, wait)
 		if err != nil {
 			return err
@@ -183,8 +183,26 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is stil
 	})
 }
 
-// acquire acquires a lock. If the lock is taken, acquire names the holder, and waits for at most the given time.
-func (c *call) acquire(name string, ttl, wait time.Duration) (*client.Lock, error) {
+// acquire acquires a lock. If the wait has no limit, it also waits for the cluster to become available.
+func (c *call) acquire(name string, ttl, wait time.Duration) (lock *client.Lock, err error) {
+	if !c.outlastsOutages() {
+		return c.waitForLock(name, ttl, wait)
+	}
+	err = c.keepTrying(c.Context(), func() (err error) {
+		lock, err = c.waitForLock(name, ttl, wait)
+		return err
+	})
+	if lock == nil {
+		return nil, cmp.Or(err, c.Context().Err())
+	}
+	return lock, nil
+}
+
+// waitForLock acquires a lock. If the lock is taken, it names the holder, and waits for at most the given time.
+func (c *call) waitForLock(name string, ttl, wait time.Duration) (*client.Lock, error) {
+	if err := c.checkServesLeases(c.Context()); err != nil {
+		return nil, err
+	}
 	host, err := os.Hostname()
 	if err != nil {
 		return nil, err
@@ -250,9 +268,9 @@ func (c *call) runLocked(lock *client.Lock, ttl time.Duration) error {
 func registerCommand() *cobra.Command {
 	var ttl time.Duration
 	c := &cobra.Command{
-		Use:   "register NAME VALUE [-- CMD ...]",
+		Use:   "register KEY VALUE [-- CMD ...]",
 		Short: "register a key until this command is stopped, or while CMD is running",
-		Long: `Register the key NAME, so that others can find it, until this command is stopped, or while CMD is
+		Long: `Register KEY, so that others can find it, until this command is stopped, or while CMD is
 running. If the key is deleted, write it again. While the cluster is unavailable or full, keep trying.
 
 The registration ends if another client writes a different value, or if the credentials are rejected.

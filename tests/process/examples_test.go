@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -304,6 +305,35 @@ func TestExamplesClosedPipe(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A program waits for a lock during an outage. The outage ends late in the second round of retries, so the program
+// keeps the lock only if it renews it at once.
+func TestLockAfterOutage(t *testing.T) {
+	t.Parallel()
+	const outage = 17 * time.Second
+	var programs []*harness.Process
+	for _, command := range [][]string{
+		{harness.NewCluster(t, 1).Binary, "lock", "a", "--"},
+		append(exampleCommand(t, "Python"), "lock", "a"),
+		append(exampleCommand(t, "JavaScript"), "lock", "a"),
+	} {
+		firstRequest := sync.OnceValue(time.Now)
+		member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if time.Since(firstRequest()) < outage {
+				w.WriteHeader(http.StatusServiceUnavailable)
+				return
+			}
+			w.Header().Set("ETag", `"7"`)
+			w.Header().Set("Kv-Lease", "1")
+			fmt.Fprint(w, `{"lease":"1","mod_revision":7}`)
+		}))
+		t.Cleanup(member.Close)
+		programs = append(programs, runExample(t, command, []string{"PONTOON_ENDPOINTS=" + member.URL}, "sleep", "4"))
+	}
+	for _, p := range programs {
+		p.WantExit(0)
 	}
 }
 
