@@ -101,7 +101,7 @@ again: it replaces FILE.`,
 		case strings.HasSuffix(args[0], ".pem"):
 			return fmt.Errorf("%q is not the name of a token; give the name first, and then the file", args[0])
 		case ttl <= 0 || ttl > maxClientLifetime:
-			return fmt.Errorf("--ttl must be between 0 and %v, not %v", maxClientLifetime, ttl)
+			return fmt.Errorf("--ttl must be greater than 0 and at most %v, not %v", maxClientLifetime, ttl)
 		}
 		return kv.CheckTokenName(args[0])
 	}

@@ -376,7 +376,8 @@ func TestInvalidTargets(t *testing.T) {
 	// Without a server there is no request line, only a URL.
 	r = requestTo(t, "GET", "h", "/a%2Fb%25", nil)
 	h.ServeHTTP(httptest.NewRecorder(), r)
-	if calls := h.takeCalls(); len(calls) != 1 || !strings.HasPrefix(calls[0], `get "a/b%"`) {
+	want := []string{`get "a/b%"`, "read stale whole=false"} // the key is missing, so the handler looks for a hint
+	if calls := h.takeCalls(); !slices.Equal(calls, want) {
 		t.Errorf("calls %q", calls)
 	}
 }
