@@ -68,8 +68,11 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 		if errors.Is(err, api.CodePreconditionFailed) && !o.Try {
 			err = c.waitForDelete(ctx, key, taken.CurrentRevision)
 		}
-		if !o.Try && ctx.Err() == nil && IsTemporary(err) {
-			continue
+		if !o.Try && IsTemporary(err) {
+			sleep(ctx, minRetryDelay) // if the request ended at the deadline, ctx may not report that yet
+			if ctx.Err() == nil {
+				continue
+			}
 		}
 		if err != nil {
 			return nil, err

@@ -128,7 +128,7 @@ func TestCommands(t *testing.T) {
 		{"ca issue app", 2, "", "usage: pontoon ca issue TOKEN FILE"},
 		{"ca issue role:app app.pem", 2, "", `invalid name "role:app"`},
 		{"ca issue app.pem app", 2, "", `"app.pem" is not the name of a token`},
-		{"ca issue app app.pem --ttl 0", 2, "", "--ttl must be between"},
+		{"ca issue app app.pem --ttl 0", 2, "", "--ttl must be greater than 0"},
 		{"token --secret-file " + empty + "/x", 2, "", "no such file"},
 		{"members ad x", 2, "", "did you mean pontoon members add?"},
 		{"token crate x", 2, "", "did you mean pontoon token create?"},
