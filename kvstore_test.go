@@ -630,6 +630,32 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	}
 }
 
+// FlushWatches returns as soon as the dispatcher has caught up, and gives up if the dispatcher makes no progress.
+func TestFlushWatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := idleStore()
+		flush := func(wantRevision int64, wantTime time.Duration) {
+			t.Helper()
+			s.data.Lock()
+			s.data.State.Apply(s.data.State.Applied()+1, &kv.Batch{Commands: []kv.Command{put("k", "")}}, nil)
+			s.data.Unlock()
+			began := time.Now()
+			s.FlushWatches(t.Context())
+			revision, took := s.state.Watches.Published(), time.Since(began)
+			if revision != wantRevision || took != wantTime {
+				t.Errorf("revision %d is published after %v, want %d after %v", revision, took, wantRevision, wantTime)
+			}
+		}
+		flush(0, 100*time.Millisecond)
+
+		go s.Dispatch(t.Context())
+		flush(2, 0)
+		_, _, _, err := s.Subscribe(watch.Filter{Spans: []record.Span{record.SingleKey("other")}}, false)
+		must(t, err)
+		flush(3, 0)
+	})
+}
+
 // maxLate is how late a key may expire while the leader changes.
 const maxLate = time.Second
 

@@ -46,6 +46,8 @@ type Store interface {
 	// Subscribe starts a watch at the current local state: the watcher receives all revisions after that of the
 	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
 	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error)
+	// FlushWatches waits briefly until the changes that were applied before the call are in the watchers' queues.
+	FlushWatches(ctx context.Context)
 	// Unavailable returns why clients should use another member, or nil, and a channel that is closed when that
 	// may have changed. The other methods check this themselves, but the caller must end its watches unless the client
 	// accepts stale data.

@@ -23,6 +23,7 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -30,9 +31,9 @@ import (
 //
 // The callbacks are in a sorted slice instead of a heap, because --max-in-flight limits how many requests can wait.
 type Index struct {
+	at atomic.Uint64 // written while holding mu
 	mu struct {
 		sync.Mutex
-		at      uint64
 		waiting []*call // sorted by target; all targets are above at
 	}
 }
@@ -52,7 +53,7 @@ func (x *Index) dueAt(at uint64) int {
 func (x *Index) Call(target uint64, f func()) (cancel func()) {
 	c := &call{target: target, f: f}
 	x.mu.Lock()
-	if x.mu.at < target {
+	if x.At() < target {
 		x.mu.waiting = slices.Insert(x.mu.waiting, x.dueAt(target), c)
 		x.mu.Unlock()
 		return func() { x.cancel(c) }
@@ -89,7 +90,7 @@ func (x *Index) Waiting() int {
 // number is already at least at.
 func (x *Index) Advance(at uint64) {
 	x.mu.Lock()
-	x.mu.at = max(x.mu.at, at)
+	x.at.Store(max(x.At(), at))
 	due := slices.Clone(x.mu.waiting[:x.dueAt(at)])
 	x.mu.waiting = slices.Delete(x.mu.waiting, 0, len(due))
 	x.mu.Unlock()
@@ -99,11 +100,7 @@ func (x *Index) Advance(at uint64) {
 }
 
 // At returns the number.
-func (x *Index) At() uint64 {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.mu.at
-}
+func (x *Index) At() uint64 { return x.at.Load() }
 
 // Sleep waits for d. If ctx is done first, it returns ctx.Err().
 func Sleep(ctx context.Context, d time.Duration) error {

@@ -78,7 +78,7 @@ func (h *Hub) publishLarge(c history.Changes) {
 	puts, deletes := c.Split()
 
 	h.mu.Lock()
-	if h.mu.closed || revision <= h.published.Load() {
+	if h.mu.closed || revision <= h.Published() {
 		h.mu.Unlock()
 		return
 	}

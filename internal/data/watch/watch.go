@@ -41,6 +41,7 @@ import (
 	"unsafe"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
 )
@@ -113,7 +114,7 @@ type Hub struct {
 	// published is the newest revision that was published, or that no watcher wanted. It is written while holding mu,
 	// and never decreases. A reader that loads it and then finds its queue empty has received all its events up to
 	// it.
-	published atomic.Int64
+	published wait.Index
 	mu        struct {
 		sync.Mutex
 		closed    bool
@@ -139,7 +140,13 @@ func (h *Hub) queueLimits() (messages int, bytes int64) {
 
 // Published returns the newest revision that was published, or that is older than all watchers. Revisions up to it
 // need no Publish.
-func (h *Hub) Published() int64 { return h.published.Load() }
+func (h *Hub) Published() int64 { return int64(h.published.At()) }
+
+// OnPublished calls f once Published has reached revision, unless cancel is called first. f must not block or call the
+// hub's methods.
+func (h *Hub) OnPublished(revision int64, f func()) (cancel func()) {
+	return h.published.Call(uint64(revision), f)
+}
 
 // Len returns the number of watchers that are not closed, including those that were dropped.
 func (h *Hub) Len() int { return int(h.open.Load()) }
@@ -163,13 +170,13 @@ func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 	w.mu.delivered = after
 	h.open.Add(1)
 
-	if after < h.published.Load() {
+	if after < h.Published() {
 		w.mu.dropped = true
 		w.signal()
 		return w, nil
 	}
 	if len(h.mu.all) == 0 {
-		h.published.Store(after) // so that the publisher can skip earlier revisions
+		h.published.Advance(uint64(after)) // so that the publisher can skip earlier revisions
 		h.mu.announced = after
 	}
 	h.mu.add(w, &f)
@@ -181,7 +188,7 @@ func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 // wait for readers: watchers whose queues are full are dropped.
 func (h *Hub) Publish(revision int64, events []history.Event) {
 	h.mu.Lock()
-	if h.mu.closed || revision <= h.published.Load() { // after Close, published must not advance: nothing is delivered
+	if h.mu.closed || revision <= h.Published() { // after Close, published must not advance: nothing is delivered
 		h.mu.Unlock()
 		return
 	}
@@ -205,7 +212,7 @@ func (h *Hub) finish(revision int64, dropped []*Watcher) {
 	for _, w := range dropped {
 		h.mu.remove(w)
 	}
-	h.published.Store(revision)
+	h.published.Advance(uint64(revision))
 	h.mu.Unlock()
 
 	for _, w := range dropped {
@@ -231,7 +238,7 @@ func (h *Hub) announce(compacted int64) {
 	if compacted <= h.mu.announced {
 		return
 	}
-	h.mu.announced = h.published.Load()
+	h.mu.announced = h.Published()
 	for w := range h.mu.all {
 		w.mu.Lock()
 		w.mu.announce = true
@@ -275,7 +282,7 @@ func (h *Hub) Skip(revision int64) bool {
 	case len(h.mu.all) > 0:
 		return false
 	}
-	h.published.Store(max(h.published.Load(), revision))
+	h.published.Advance(uint64(revision))
 	return true
 }
 
@@ -293,7 +300,7 @@ func (h *Hub) endAll(closing bool) {
 	if closing {
 		h.mu.closed = true
 	}
-	published := h.published.Load()
+	published := h.Published()
 	all := h.mu.all
 	for w := range all {
 		w.terms = nil

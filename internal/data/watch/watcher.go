@@ -51,7 +51,7 @@ func (w *Watcher) Wake() <-chan struct{} { return w.wake }
 
 // Take moves messages from the queue to dst and returns their number. dst must not be empty.
 func (w *Watcher) Take(dst []Message) (int, Status) {
-	published := w.hub.published.Load() // must be read before the queue: see Hub.published
+	published := w.hub.Published() // must be read before the queue: see Hub.published
 	w.mu.Lock()
 	defer w.mu.Unlock()
 

@@ -144,3 +144,17 @@ func TestProgressIsNotBehindEvents(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 }
+
+// A requested progress message covers the acknowledged writes, even if they had not reached the watchers yet.
+func TestProgressCoversAcknowledgedWrites(t *testing.T) {
+	n := newTestNode()
+	n.OnFlush = n.Publish
+	n.start(t)
+	w := n.watch(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("a")})
+	w.want("0@1 created")
+	n.Lagging.Store(true)
+	n.put(t, "b", "2")
+	w.progress()
+	w.want("-1@2")
+}

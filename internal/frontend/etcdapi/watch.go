@@ -136,6 +136,12 @@ func (s *Server) newWatchStream(c *frontend.Request, stream pb.Watch_WatchServer
 }
 
 func (ws *watchStream) handle(r *pb.WatchRequest) {
+	if r.GetProgressRequest() != nil {
+		// As with etcd, the notification should cover the writes that this member has acknowledged. Wait without the
+		// lock, so that events can be sent in the meantime.
+		ws.s.node.FlushWatches(ws.ctx)
+	}
+
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if ws.ctx.Err() != nil {

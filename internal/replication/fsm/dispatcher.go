@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"context"
+	"time"
 
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
@@ -12,6 +13,9 @@ import (
 
 // subscribeAttempts is the number of times that Subscribe tries to start a watch that has missed no changes.
 const subscribeAttempts = 10
+
+// flushTimeout limits FlushWatches, because Dispatch pauses while the data is suspect.
+const flushTimeout = 100 * time.Millisecond
 
 // Dispatcher sends watchers the changes that the state machine has applied. It reads them from the history in
 // the data, so the state machine never waits for it. Changes that do not fit into the history are handed to the hub
@@ -51,6 +55,17 @@ func (d Dispatcher) FanOut(next uint64) uint64 {
 	h := d.data.History()
 	d.shared.Watches.PublishHistory(h, int64(next))
 	return uint64(h.Revision()) + 1
+}
+
+// FlushWatches waits until the changes that were applied before the call are in the watchers' queues. It gives up after
+// 100 ms, or when ctx ends.
+func (d Dispatcher) FlushWatches(ctx context.Context) {
+	ctx, done := context.WithTimeout(ctx, flushTimeout)
+	defer done()
+	cancel := d.shared.Watches.OnPublished(d.data.History().Revision(), done)
+	defer cancel()
+	d.shared.SignalChanges() // the state machine signals only if there are watchers
+	<-ctx.Done()
 }
 
 // Subscribe starts a watch from this member's current state. The watcher receives all revisions after that of the

@@ -476,7 +476,7 @@ var mutants = []mutant{
 		name:   "a revision counts as published before its events are queued",
 		file:   "internal/data/watch/watch.go",
 		before: "	var dropped []*Watcher\n",
-		after:  "	h.published.Store(revision)\n	var dropped []*Watcher\n",
+		after:  "	h.published.Advance(uint64(revision))\n	var dropped []*Watcher\n",
 		test:   "TestDeliveredIsNotAhead",
 	},
 	{

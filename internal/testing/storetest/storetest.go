@@ -31,6 +31,7 @@ type Store struct {
 	Lagging     atomic.Bool       // While it is set, changes reach the watchers only through Publish.
 	Loading     atomic.Bool       // While it is set, all reads time out, as they do while a snapshot is loaded.
 	OnSync      func()            // Sync and History call it just before they return.
+	OnFlush     func()            // FlushWatches calls it, and does nothing else.
 	OnSubscribe func() error      // Subscribe calls it first, and returns its error.
 
 	revision wait.Index
@@ -39,7 +40,7 @@ type Store struct {
 
 // New returns a store that owns the state.
 func New(state *kv.State) *Store {
-	s := &Store{OnSync: func() {}, OnSubscribe: func() error { return nil }}
+	s := &Store{OnSync: func() {}, OnFlush: func() {}, OnSubscribe: func() error { return nil }}
 	s.State = state
 	s.PastReads = make(chan struct{}, 4)
 	state.BeforeDrop(func(h history.History, to int64) { s.Hub.Keep(h, to) })
@@ -182,6 +183,9 @@ func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history
 	v, err := clone.View(0)
 	return w, h, v, err
 }
+
+// FlushWatches implements frontend.Store.
+func (s *Store) FlushWatches(context.Context) { s.OnFlush() }
 
 // Unavailable implements frontend.Store.
 func (s *Store) Unavailable() (changed <-chan struct{}, why error) { return s.Trouble.Watch() }
