@@ -169,7 +169,7 @@ func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (stat
 func (t *Transport) stopFormerMember(ctx context.Context, id uint64, url string) (status int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, getTimeout)
 	defer cancel()
-	if err := t.Node.ConfirmLeader(ctx); err != nil {
+	if err := t.Node.CatchUp(ctx); err != nil {
 		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch // the peer retries
 	}
 

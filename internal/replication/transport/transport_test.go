@@ -76,7 +76,7 @@ func (n *testNode) Committed() uint64                          { return 0 }
 func (n *testNode) DataBytes() int64                           { return 0 }
 func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
 func (n *testNode) Refused(error)                              { n.refused.Add(1) }
-func (n *testNode) ConfirmLeader(context.Context) error {
+func (n *testNode) CatchUp(context.Context) error {
 	if n.noLeader.Load() {
 		return errs.NoLeader
 	}
