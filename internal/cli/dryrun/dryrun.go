@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -152,10 +153,9 @@ func (r *run) checkEnvironment(ctx context.Context) *identity.Identity {
 	r.check(err)
 	r.warn(logged.String())
 
-	for _, file := range append([]string{r.cfg.AuditLog}, r.cfg.LogOutputs...) {
-		if file != "" && file != config.Stderr && file != config.Stdout {
-			r.check(checkLogFile(file))
-		}
+	r.check(checkLogFile(r.cfg.AuditLog, false))
+	for _, file := range r.cfg.LogOutputs {
+		r.check(checkLogFile(file, r.cfg.LogRotation != nil))
 	}
 	if r.check(backup.CheckFlags(ctx, &r.cfg)) {
 		r.checkBackupDir()
@@ -163,11 +163,20 @@ func (r *run) checkEnvironment(ctx context.Context) *identity.Identity {
 	return peerID
 }
 
-func checkLogFile(path string) error {
+// checkLogFile checks that a member can write a log to path. A member creates missing directories only for a rotated log.
+func checkLogFile(path string, rotated bool) error {
+	if path == "" || path == config.Stderr || path == config.Stdout {
+		return nil
+	}
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		return fmt.Errorf("cannot write a log to %s, because it is a directory; name a file instead", path)
 	}
-	return host.CheckWritable(path)
+	err := host.CheckWritable(path)
+	for rotated && errors.Is(err, os.ErrNotExist) && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+		err = host.CheckWritable(path)
+	}
+	return err
 }
 
 // checkBackupDir only warns, because a member serves its clients even if its backups fail.

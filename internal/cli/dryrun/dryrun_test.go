@@ -136,6 +136,8 @@ func TestRun(t *testing.T) {
 		{flags: "--listen-peer-urls=http://0.0.0.0:2380", verdict: Refused, want: "has the scheme"},
 		{flags: peerFiles("server.pem"), verdict: Refused, want: "clientAuth"},
 		{flags: peerFiles("none.pem"), verdict: Refused, want: "none.pem"},
+		{flags: "--log-outputs=new/new/log --enable-log-rotation", verdict: GoAhead},
+		{flags: "--log-outputs=no/log", verdict: Refused, want: "cannot write to no/log"},
 		{variable: "PONTOON_AUDIT_LOG=no/audit", verdict: Refused, want: "cannot write to no/audit"},
 		{variable: "PONTOON_DISK_RESERVE=1000000GiB", verdict: Refused, want: "free disk space"},
 		{snapshot: "data/member/snap/db", verdict: Refused, want: "has no checksum"},
