@@ -139,7 +139,7 @@ If you pass --read, --write, --cluster or --tokens, they replace all rights of t
 the rights that it should keep. The change applies at once, and the old and new rights are printed.
 Without these flags, the rights stay the same.
 
---new-secret prints a new secret. With --overlap, the former one remains valid for this time, so that
+--new-secret prints a new secret. With --overlap, the previous one remains valid for this time, so that
 you can replace it everywhere. Leases and locks are kept.`,
 		Example: `  pontoon token update web --write web/ --read flags/
   pontoon token update web --new-secret --overlap 24h
@@ -148,7 +148,7 @@ you can replace it everywhere. Leases and locks are kept.`,
 	f := c.Flags()
 	allow.define(f)
 	f.BoolVar(&u.NewSecret, "new-secret", false, "replace the secret, and print the new one")
-	config.DurationVar(f, &overlap, "overlap", 0, "how long the former secret remains valid")
+	config.DurationVar(f, &overlap, "overlap", 0, "how long the previous secret remains valid")
 	config.SizeVar(f, &maxBytes, "max-bytes", 0,
 		"limit the size of all keys and values under its --write prefixes; 0: no limit")
 	f.Int64Var(&maxKeys, "max-keys", 0, "limit the number of these keys; 0: no limit")

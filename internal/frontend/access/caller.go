@@ -79,10 +79,12 @@ type Caller struct {
 	used *usedRights // nil if HasAllRights, because those rights cannot change
 }
 
-// Rights for keys that a client lacks (see MissingRight).
+// Rights that a client lacks (see MissingRight).
 const (
-	ForKeys  = "to read or write all of these keys"
-	readKeys = "to read these keys"
+	ForKeys    = "to read or write all of these keys"
+	readKeys   = "to read these keys"
+	ForTokens  = "to manage tokens"
+	forCluster = "to manage the cluster"
 )
 
 // Right is what a request needs in addition to the rights for its keys.
@@ -124,9 +126,9 @@ func (c *Caller) Authorize(right Right, deadline Deadline) error {
 func (c *Caller) checkRight(have *kv.Rights, right Right) error {
 	switch {
 	case right == ChangeCluster && !have.Cluster:
-		return c.MissingRight("cluster")
+		return c.MissingRight(forCluster)
 	case right == ManageTokens && !have.Tokens:
-		return c.MissingRight("tokens")
+		return c.MissingRight(ForTokens)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ func (c *Call) authorize() error {
 		}
 	}
 	if c.opt.isOn(optTokens) && !c.req.Token.Rights.Tokens { // not by Authorize, because a stale export needs no majority
-		return c.req.MissingRight("tokens")
+		return c.req.MissingRight(access.ForTokens)
 	}
 
 	if c.route.needs != needKeys || c.mutates() || c.req.HasAllRights() {

@@ -14,6 +14,7 @@ import (
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
 )
 
 // An export has all entries of a span at one revision, in the backup format (package backupfile). It reads a
@@ -104,7 +105,7 @@ func (c *Call) exportContent() (backupfile.Export, error) {
 	if c.opt.isOn(optTokens) {
 		content.Tokens = c.req.CurrentRights()
 		if !content.Tokens.Tokens {
-			return content, c.req.MissingRight("tokens")
+			return content, c.req.MissingRight(access.ForTokens)
 		}
 	}
 	return content, nil
