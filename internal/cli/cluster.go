@@ -109,7 +109,7 @@ func (c *call) execute(run func(*call) error) error {
 // connect completes c.options from the environment, and sets c.Client.
 func (c *call) connect() (err error) {
 	c.connectionArgs = connectionArgs(c.Flags())
-	if err := fromEnvironment(c.Command, connectionFlags...); err != nil {
+	if err := fromEnvironment(c.Command, c.flagsFromEnvironment()...); err != nil {
 		return err
 	}
 	if err := checkDurations(c.Command); err != nil {
@@ -158,6 +158,14 @@ func connectionOptions(c *cobra.Command) *client.Options {
 
 // connectionFlags are the flags for the connection that have a variable of the same name.
 var connectionFlags = []string{"endpoints", "secret-file", "token", "user", "ca", "timeout"}
+
+// flagsFromEnvironment returns the connection flags whose variables apply. PONTOON_USER does not apply if the command
+// line has --token, because the login would replace that token.
+func (c *call) flagsFromEnvironment() []string {
+	return slices.DeleteFunc(slices.Clone(connectionFlags), func(name string) bool {
+		return name == "user" && c.Flags().Changed("token")
+	})
+}
 
 // fromEnvironment sets the given flags from their variables, skipping flags that c lacks or that are on the command
 // line. The variables are not used as default values, because the help would print them.
@@ -226,12 +234,21 @@ func explain(err, stopped error) error {
 		return &exitError{1, err.Error()}
 	}
 
+	text := withHint(e)
+	if stopped != nil {
+		text = stopped.Error()
+	}
+	if e.Outcome == api.OutcomeUnknown {
+		text += "\nthe outcome is unknown: check before you retry"
+	}
+	return &exitError{exitCode(e), text}
+}
+
+// withHint returns the text of an error response, followed by a line with a hint if there is one.
+func withHint(e *client.Error) string {
 	text := strings.TrimSpace(e.Error())
 	hint := cliHint(e.Hint)
 	switch {
-	case stopped != nil:
-		text = stopped.Error()
-		hint = ""
 	case e.Code == api.CodeKeyNotFound:
 		hint = strings.TrimPrefix(hint+"; pontoon ls lists the existing keys", "; ")
 	case e.Code == api.CodePreconditionFailed && e.CurrentRevision != 0:
@@ -251,10 +268,7 @@ func explain(err, stopped error) error {
 	if hint != "" {
 		text += "\n" + hint
 	}
-	if e.Outcome == api.OutcomeUnknown {
-		text += "\nthe outcome is unknown: check before you retry"
-	}
-	return &exitError{exitCode(e), text}
+	return text
 }
 
 // exitCode returns the exit code for an error response.

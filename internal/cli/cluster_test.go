@@ -16,9 +16,10 @@ import (
 // For an error response of a member, a command prints one line with a hint, and sets the exit code.
 func TestErrorsOfMembers(t *testing.T) {
 	var response api.Error
-	var token string
+	var token, path string
 	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		token = r.Header.Get("Authorization")
+		path = r.URL.Path
 		w.WriteHeader(response.Status)
 		_ = json.NewEncoder(w).Encode(response) // if it fails, the client reports it
 	}))
@@ -59,7 +60,12 @@ func TestErrorsOfMembers(t *testing.T) {
 	if token != "Bearer ptn_a" {
 		t.Errorf("PONTOON_TOKEN is sent as %q", token)
 	}
-	if runCommand(t, "put", "k", "v", "--token", "ptn_b"); token != "Bearer ptn_b" {
+	t.Setenv("PONTOON_USER", "root:password")
+	runCommand(t, "put", "k", "v", "--token", "ptn_b")
+	if path != "/v1/kv/k" {
+		t.Errorf("despite --token, PONTOON_USER causes a request for %s", path)
+	}
+	if token != "Bearer ptn_b" {
 		t.Errorf("--token is sent as %q", token)
 	}
 	t.Setenv("PONTOON_TIMEOUT", "soon")

@@ -74,3 +74,16 @@ func TestCommandGivesUpOnlyWithoutACluster(t *testing.T) {
 		}
 	}
 }
+
+// A command that never gives up shows the hint in its warning. Other commands show it in their final error.
+func TestRetryWarningHasHint(t *testing.T) {
+	for name, want := range map[string]bool{"register": true, "watch": true, "get": false} {
+		var stderr strings.Builder
+		c := &call{Command: &cobra.Command{Use: name}, options: &client.Options{Endpoints: []string{"a:1"}}}
+		c.SetErr(&stderr)
+		c.handleRetry(&client.Error{Detail: "certificate signed by unknown authority"})
+		if strings.Contains(stderr.String(), access) != want {
+			t.Errorf("%s warns: %q", name, stderr.String())
+		}
+	}
+}

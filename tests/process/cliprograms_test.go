@@ -114,4 +114,7 @@ func TestCommandsWithPrograms(t *testing.T) {
 
 	losing.WantExit(1)
 	losing.WantLog("lost the lock and terminated ")
+	if strings.Contains(losing.Stderr(), "/v1/leases") {
+		t.Errorf("the error names an HTTP request: %s", losing.Stderr())
+	}
 }
