@@ -173,7 +173,8 @@ func TestServerConnectsItsParts(t *testing.T) {
 		defer w.Close()
 		synctest.Wait()
 		(&testNode{c: &testCluster{t: t}, store: s.store}).flip("k")
-		if time.Sleep(2 * time.Second); !w.IsDropped() {
+		time.Sleep(2 * time.Second)
+		if !w.IsDropped() {
 			t.Error("a watch continues although the data in memory is damaged")
 		}
 		s.drain()
@@ -396,7 +397,8 @@ func TestLittleMemoryLimitsBuffers(t *testing.T) {
 		size := n.store.quota.Data()
 		_, err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpDeleteRange})
 		must(t, err)
-		if synctest.Wait(); !w.IsDropped() || size < 6<<20 {
+		synctest.Wait()
+		if !w.IsDropped() || size < 6<<20 {
 			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsDropped())
 		}
 		for range 16384 {

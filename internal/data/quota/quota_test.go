@@ -203,7 +203,8 @@ func TestFreedMemoryIsNoticed(t *testing.T) {
 		time.Sleep(time.Second)
 		before := r.MemoryLow()
 		runtime.KeepAlive(held)
-		if time.Sleep(time.Second); !before || r.MemoryLow() {
+		time.Sleep(time.Second)
+		if !before || r.MemoryLow() {
 			t.Errorf("memory is low: %v while it is held, %v afterwards", before, r.MemoryLow())
 		}
 	})

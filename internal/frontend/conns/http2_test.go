@@ -34,11 +34,13 @@ func TestReadWaitsForStuckWrite(t *testing.T) {
 			read = true
 		}()
 		go client.Write([]byte("r"))
-		if synctest.Wait(); read {
+		synctest.Wait()
+		if read {
 			t.Error("read a request while the client does not read")
 		}
 		io.ReadFull(client, make([]byte, len("response")))
-		if synctest.Wait(); !read {
+		synctest.Wait()
+		if !read {
 			t.Error("did not continue")
 		}
 	})
@@ -86,7 +88,8 @@ func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
 			} else {
 				close(read)
 			}
-			if synctest.Wait(); open.bodies.Used() != 0 || !sent.Load() {
+			synctest.Wait()
+			if open.bodies.Used() != 0 || !sent.Load() {
 				t.Errorf("%d bytes remain reserved; all was sent: %t", open.bodies.Used(), sent.Load())
 			}
 		})
