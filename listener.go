@@ -71,7 +71,7 @@ func (s *server) loadIdentity() (err error) {
 		return err
 	}
 	if s.peerID != nil {
-		s.peerID.OnTrust = s.closePeerConns // peers with a former secret are no longer members
+		s.peerID.OnTrust = s.closePeerConns // peers with a previous secret are no longer members
 		s.peerID.Alone = func() bool { return len(s.table().Members) == 1 }
 		s.background.Go("peer certificates", s.peerID.Follow)
 	}

@@ -234,9 +234,11 @@ func explain(err, stopped error) error {
 		return &exitError{1, err.Error()}
 	}
 
-	text := withHint(e)
+	text, hint := textAndHint(e)
 	if stopped != nil {
 		text = stopped.Error()
+	} else if hint != "" {
+		text += "\n" + hint
 	}
 	if e.Outcome == api.OutcomeUnknown {
 		text += "\nthe outcome is unknown: check before you retry"
@@ -244,10 +246,10 @@ func explain(err, stopped error) error {
 	return &exitError{exitCode(e), text}
 }
 
-// withHint returns the text of an error response, followed by a line with a hint if there is one.
-func withHint(e *client.Error) string {
-	text := strings.TrimSpace(e.Error())
-	hint := cliHint(e.Hint)
+// textAndHint describes an error response for the command line. The hint may be empty.
+func textAndHint(e *client.Error) (text, hint string) {
+	text = strings.TrimSpace(e.Error())
+	hint = cliHint(e.Hint)
 	switch {
 	case e.Code == api.CodeKeyNotFound:
 		hint = strings.TrimPrefix(hint+"; pontoon ls lists the existing keys", "; ")
@@ -264,11 +266,7 @@ func withHint(e *client.Error) string {
 		text = "the members require TLS"
 		hint = access
 	}
-
-	if hint != "" {
-		text += "\n" + hint
-	}
-	return text
+	return text, hint
 }
 
 // exitCode returns the exit code for an error response.

@@ -92,19 +92,21 @@ func (c *call) foundNoMember(err error) bool {
 // handleRetry is called when a request has been failing for a second, which is enough for a starting member to open its
 // port. If there is no sign of a cluster, it gives up. Otherwise, it tells the user why the command is waiting.
 func (c *call) handleRetry(err error) {
-	text := err.Error()
-	if e, is := errors.AsType[*client.Error](err); is && c.outlastsOutages() {
-		text = withHint(e) // no final error will show the hint
-	}
 	if c.foundNoMember(err) {
+		err = errNoMember
 		isService := c.argv != nil || c.outlastsOutages() // it may start before the member does
 		if !isService && !c.Flags().Changed("timeout") {
-			c.giveUp(errNoMember)
+			c.giveUp(err)
 			return
 		}
-		text = errNoMember.Error()
 	}
-	c.retryNotice.Do(func() { c.warn("%s; trying again", text) })
+
+	warning := err.Error() + "; trying again"
+	if e, is := errors.AsType[*client.Error](err); is && c.outlastsOutages() { // no final error will show the hint
+		text, hint := textAndHint(e)
+		warning = strings.TrimSpace(text + "; trying again\n" + hint)
+	}
+	c.retryNotice.Do(func() { c.warn("%s", warning) })
 }
 
 // logIn replaces c.Client with one that has the token of --user, if that flag is set.

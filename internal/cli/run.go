@@ -254,7 +254,7 @@ func (c *call) runLocked(lock *client.Lock, ttl time.Duration) error {
 	err := c.runWhile(lock.Context(), terminateGrace(ttl), c.InOrStdin(), fmt.Sprint("PONTOON_FENCE=", lock.Fence))
 	if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
 		if e, is := errors.AsType[*client.Error](lost); is {
-			lost = e // omit the request that failed
+			lost = e // omit the failed request from the message
 		}
 		return &exitError{1, fmt.Sprintf("lost the lock and terminated %s: %v", c.argv[0], lost)}
 	}

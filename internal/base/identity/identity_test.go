@@ -104,7 +104,7 @@ func TestRotation(t *testing.T) {
 	write(t, file("a"), before)
 	refresh(t, now, a)
 	if connect(toB, a.PeerDialTLS()) == nil {
-		t.Error("the peer port still accepts the former secret")
+		t.Error("the peer port still accepts the previous secret")
 	}
 	if len(a.Changed) != 1 {
 		t.Error("Changed has no value after a change of the authorities")

@@ -178,7 +178,7 @@ func TestExceedsResults(t *testing.T) {
 	}
 }
 
-// After an update, the former secret is valid for the overlap, and leases still belong to the token. Its TTL starts
+// After an update, the previous secret is valid for the overlap, and leases still belong to the token. Its TTL starts
 // again.
 func TestUpdateToken(t *testing.T) {
 	s := NewClusterState()

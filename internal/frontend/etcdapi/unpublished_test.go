@@ -145,7 +145,7 @@ func TestProgressIsNotBehindEvents(t *testing.T) {
 	}
 }
 
-// A requested progress message covers the acknowledged writes, even if they had not reached the watchers yet.
+// A requested progress notification covers acknowledged writes, even if they have not reached the watchers yet.
 func TestProgressCoversAcknowledgedWrites(t *testing.T) {
 	n := newTestNode()
 	n.OnFlush = n.Publish

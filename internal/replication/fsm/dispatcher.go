@@ -58,7 +58,7 @@ func (d Dispatcher) FanOut(next uint64) uint64 {
 }
 
 // FlushWatches waits until the changes that were applied before the call are in the watchers' queues. It gives up after
-// 100 ms, or when ctx ends.
+// 100 ms, or when ctx is done.
 func (d Dispatcher) FlushWatches(ctx context.Context) {
 	ctx, done := context.WithTimeout(ctx, flushTimeout)
 	defer done()
