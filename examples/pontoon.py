@@ -250,7 +250,7 @@ class Lease:
 
     def __exit__(self, *_):
         self.released.set()
-        with contextlib.suppress(*NO_RESPONSE):  # the lease then ends after its TTL
+        with contextlib.suppress(Rejected, *NO_RESPONSE):  # the lease then ends after its TTL
             call("DELETE", f"/v1/leases/{self.id}", accept=[404])
 
 

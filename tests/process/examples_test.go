@@ -341,23 +341,25 @@ func TestLockAfterOutage(t *testing.T) {
 func TestExamplesLostLock(t *testing.T) {
 	t.Parallel()
 	for _, p := range exampleScripts() {
-		t.Run(p.Language, func(t *testing.T) {
-			t.Parallel()
-			member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if strings.HasPrefix(r.URL.Path, "/v1/leases/") {
-					w.WriteHeader(http.StatusNotFound)
-					return
-				}
-				w.Header().Set("ETag", `"7"`)
-				w.Header().Set("Kv-Lease", "1")
-				w.WriteHeader(http.StatusCreated)
-			}))
-			defer member.Close()
-			env := []string{"PONTOON_ENDPOINTS=" + member.URL}
-			lock := runExample(t, exampleCommand(t, p.Language), env, "lock", "a", "sleep", "1000")
-			lock.WantExit(1)
-			poll.Until(t, "the error message", func() bool { return strings.Contains(lock.Stderr(), "lost the lock") })
-		})
+		for _, status := range []int{http.StatusNotFound, http.StatusForbidden} {
+			t.Run(fmt.Sprint(p.Language, "/", status), func(t *testing.T) {
+				t.Parallel()
+				member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if strings.HasPrefix(r.URL.Path, "/v1/leases/") {
+						w.WriteHeader(status)
+						return
+					}
+					w.Header().Set("ETag", `"7"`)
+					w.Header().Set("Kv-Lease", "1")
+					w.WriteHeader(http.StatusCreated)
+				}))
+				defer member.Close()
+				env := []string{"PONTOON_ENDPOINTS=" + member.URL}
+				lock := runExample(t, exampleCommand(t, p.Language), env, "lock", "a", "sleep", "1000")
+				lock.WantExit(1)
+				poll.Until(t, "the error message", func() bool { return strings.Contains(lock.Stderr(), "lost the lock") })
+			})
+		}
 	}
 }
 
