@@ -345,20 +345,12 @@ func TestDiskFull(t *testing.T) {
 		s.Procs[id].Get("large-7", large)
 	}
 	s.KillAll()
-	for id := range s.Procs { // deleting files that the crash left incomplete may free enough space
-		p := s.Spawn(id)
-		poll.Until(t, "the member to serve or to exit", func() bool {
-			return !p.Running() || p.Logged("serves clients")
-		})
-		if !p.Running() {
-			p.WantFailure(3, "no space left") // a start must record itself on disk
-		}
+	s.Start(1, 2, 3)
+	for _, p := range s.Procs {
+		p.Get("large-7", large)
 	}
-	for id, p := range s.Procs {
+	for id := range s.Procs {
 		s.removeFiller(id)
-		if !p.Running() {
-			s.Spawn(id)
-		}
 	}
 	for id := range s.Procs {
 		s.waitForStatus(id, http.StatusNoContent)

@@ -36,14 +36,21 @@ func damaged(format string, args ...any) error {
 	return AsDamage(fmt.Errorf(format, args...))
 }
 
-// unreadableHint says what to do about an error of the environment.
+// environmentHint says what to do about an error of the environment.
+func environmentHint(err error) string {
+	if NoRoom(err) {
+		return noRoomHint
+	}
+	return unreadableHint
+}
+
 const unreadableHint = "the data may be intact: fix this and restart; if the disk has failed permanently and a " +
 	"majority of the members is running, start this one with --replace and an empty --data-dir; without a majority, " +
 	"copy the directory to a healthy disk with a tool such as ddrescue, and use the copy"
 
 // unreadable returns the error with which a member refuses to start after an error of the environment.
 func unreadable(cause error) error {
-	return fmt.Errorf("%w: %w; %s", ErrRefused, cause, unreadableHint)
+	return fmt.Errorf("%w: %w; %s", ErrRefused, cause, environmentHint(cause))
 }
 
 // isEnvironmentError reports whether err contains a failed system call that says nothing about the content of a file,

@@ -90,7 +90,7 @@ func (s *Store) Load() (*Loaded, error) {
 		return nil, err
 	}
 	if err := s.flushLog(); err != nil {
-		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, unreadableHint)
+		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, environmentHint(err))
 	}
 
 	loaded, content, err := s.readOldest()
@@ -100,7 +100,7 @@ func (s *Store) Load() (*Loaded, error) {
 	s.removeLeftovers(loaded.Snap.Index) // first, because opening the log needs space
 
 	if err := content.clearTornTail(); err != nil {
-		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, unreadableHint)
+		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, environmentHint(err))
 	}
 	if content.incomplete {
 		s.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", s.LogDir()))

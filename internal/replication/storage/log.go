@@ -69,6 +69,7 @@ type raftLog struct {
 	*wal.WAL
 	salt   uint64
 	writes uint64
+	hold   segmentHold
 
 	term, vote uint64 // of the last hard state that was written since the wal was opened
 }
@@ -91,7 +92,8 @@ func (l *raftLog) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 		l.vote = hs.GetVote()
 	}
 
-	if err := l.WAL.Save(hs, stored); err != nil {
+	err := l.hold.around(func() error { return l.WAL.Save(hs, stored) })
+	if err != nil {
 		return err
 	}
 	if !walSyncs { // the wal does not sync if only the commit index has changed
@@ -108,6 +110,12 @@ func (l *raftLog) SaveSnapshot(m *raftpb.SnapshotMetadata, hs *raftpb.HardState)
 		return err
 	}
 	return l.Save(hs, nil)
+}
+
+// Close syncs and closes the wal.
+func (l *raftLog) Close() error {
+	l.hold.release() // the wal waits for its preallocation
+	return l.WAL.Close()
 }
 
 // buildLog creates a complete log in the directory wal.new. fill writes its first records.
@@ -435,14 +443,21 @@ func (c *logContent) clearTornTail() error {
 // cannot append until it has read the segment that it opens and all later ones, so that part is read a second time.
 // Starting at last limits this to the newest segment, or two if that has no entries yet.
 func (s *Store) openLog(last *walpb.Snapshot, c *logContent) error {
-	w, err := wal.Open(s.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), s.LogDir(), last)
+	hold, err := s.holdNextSegment()
 	if err != nil {
 		return err
 	}
-	if _, _, _, err := w.ReadAll(); err != nil { // for writing, the wal does not require a snapshot record at last
-		return errors.Join(err, w.Close())
+	w, err := wal.Open(s.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), s.LogDir(), last)
+	if err != nil {
+		hold.release()
+		return err
 	}
-	s.wal = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}
+
+	l := &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes, hold: hold}
+	if _, _, _, err := w.ReadAll(); err != nil { // for writing, the wal does not require a snapshot record at last
+		return errors.Join(err, l.Close())
+	}
+	s.wal = l
 	s.hard = c.hard
 	return nil
 }

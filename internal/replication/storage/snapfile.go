@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 	"go.etcd.io/raft/v3/raftpb"
@@ -126,9 +127,28 @@ func DecodeHeader(b []byte) (SnapshotHeader, error) {
 // WriteSnapshot writes the snapshot of state, and returns the size of the file in bytes. It syncs
 // the file before and the directory after renaming it. state must not change meanwhile. An error
 // wraps ErrDisk. The file may use the disk reserve, because the log cannot shrink without it.
+//
+// A snapshot that does not fit fills the disk for a moment, for the log and for other programs too. So for noRoomPause
+// after such a failure, WriteSnapshot fails at once unless the snapshot seems to fit. NoRoom reports both failures.
 func (s *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, err error) {
-	return s.writeSnapshot(h, state, 0)
+	estimate := state.Memory() + state.History().Bytes()
+	if time.Since(s.noRoomAt.Load()) < noRoomPause {
+		if free, err := s.FreeBytes(); err == nil && free < estimate {
+			return 0, fmt.Errorf("%w: snapshot %d needs about %d MiB, but %d MiB are free: %w",
+				ErrDisk, h.Index, estimate>>20+1, free>>20, syscall.ENOSPC)
+		}
+	}
+
+	size, err = s.writeSnapshot(h, state, 0)
+	if NoRoom(err) {
+		s.noRoomAt.Store(time.Now())
+	}
+	return size, err
 }
+
+// noRoomPause is the time between attempts to write a snapshot that seems not to fit. It may fit anyway, because its
+// size is an estimate, and some file systems compress their files.
+const noRoomPause = 5 * time.Minute
 
 // writeSnapshot is like WriteSnapshot, but leaves reserve bytes free.
 func (s *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) (size int64, err error) {
@@ -176,11 +196,6 @@ func (s *Store) fillSnapshot(f *os.File, head []byte, state *kv.State, reserve i
 		return 0, err
 	}
 	return w.written, f.Sync()
-}
-
-// NoRoom reports whether a write failed only because the disk or the quota is full.
-func NoRoom(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 const syncEvery = 4 << 20

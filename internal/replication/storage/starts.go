@@ -27,5 +27,6 @@ func (s *Store) NextIncarnation(seen uint64) (uint64, error) {
 		return 0, fmt.Errorf("%w: %w", ErrDisk, err)
 	}
 	s.starts = next.Starts
+	s.writeSpare()
 	return next.Position().Incarnation, nil
 }

@@ -34,6 +34,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/recovery"
 )
@@ -72,7 +73,8 @@ type Store struct {
 	mark     syncMark            // its content
 	starts   []recovery.Position // the content of the file "starts"
 
-	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
+	noInodesSince atomic.Int64          // when the file system ran out of inodes, as UnixNano, or 0 while it has some
+	noRoomAt      wait.Value[time.Time] // when a snapshot last filled the disk
 
 	closed      atomic.Bool
 	interrupted atomic.Bool // see Interrupt
@@ -133,6 +135,9 @@ func lockDir(dir string, tryLock func(path string) (*fileutil.LockedFile, error)
 
 // prepare does the part of Open that needs the lock.
 func (s *Store) prepare() error {
+	if err := os.RemoveAll(filepath.Join(s.Dir, spareFile)); err != nil {
+		return dataDirError(s.Dir, err)
+	}
 	if err := s.recordLockHolder(); err != nil {
 		return dataDirError(s.Dir, err)
 	}
@@ -143,7 +148,7 @@ func (s *Store) prepare() error {
 		return err
 	}
 	if err := s.finishInterruptedWork(); err != nil {
-		return fmt.Errorf("data directory %s: %w; %s", s.Dir, err, unreadableHint)
+		return fmt.Errorf("data directory %s: %w; %s", s.Dir, err, environmentHint(err))
 	}
 	return nil
 }
@@ -193,7 +198,7 @@ func dataDirError(dir string, err error) error {
 	case errors.Is(err, fs.ErrPermission):
 		hint = "start this as the user that owns it, or, if it is new, " + hint
 	case NoRoom(err):
-		hint = "free some space on its disk (bytes or inodes; see df and df -i)"
+		hint = noRoomHint
 	case errors.Is(err, syscall.EIO), errors.Is(err, syscall.EBADMSG):
 		hint = unreadableHint
 	}
