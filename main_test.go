@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -21,6 +22,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/host"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
@@ -36,10 +38,15 @@ import (
 // startServer returns a started server without ports. The caller must run it.
 func startServer(t *testing.T, flags ...string) *server {
 	t.Helper()
+	return startServerWithMemory(t, 64<<30, flags...)
+}
+
+func startServerWithMemory(t *testing.T, bytes int64, flags ...string) *server {
+	t.Helper()
 	defaults := []string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0"}
 	cfg, err := config.Parse(append(defaults, flags...), nil)
 	must(t, err)
-	cfg.ApplyMemoryLimit(64 << 30)
+	cfg.ApplyMemoryLimit(bytes)
 	s := newServer(cfg, zap.NewNop())
 	must(t, s.start(t.Context()))
 	s.dropPorts(t)
@@ -193,10 +200,16 @@ type soleMember struct {
 	*server
 	t        *testing.T
 	capacity atomic.Int64 // in bytes
+	volume   atomic.Int64 // the size of the file system, in bytes
 }
 
 func startSoleMember(t *testing.T, flags ...string) *soleMember {
-	m := &soleMember{server: startServer(t, flags...), t: t}
+	return runSoleMember(t, startServer(t, flags...))
+}
+
+func runSoleMember(t *testing.T, s *server) *soleMember {
+	m := &soleMember{server: s, t: t}
+	m.volume.Store(1 << 30)
 	m.capacity.Store(1 << 30)
 	m.files = m.measure
 
@@ -209,7 +222,7 @@ func startSoleMember(t *testing.T, flags ...string) *soleMember {
 
 func (m *soleMember) measure() (space.Files, error) {
 	files, err := m.disk.Files()
-	files.Size = 1 << 30
+	files.Size = m.volume.Load()
 	files.Log = max(files.Log, 2*space.Segment) // even if the tests use small segments
 	files.Free = m.capacity.Load() - files.Log - files.Snapshot - files.NextSnapshot
 	for _, b := range m.backupFiles() {
@@ -378,6 +391,80 @@ func TestDeletesFreeDiskSpace(t *testing.T) {
 		m.propose(kv.Command{Op: kv.OpDeleteRange})
 		m.pass(10 * time.Second)
 		must(t, m.write(1, 1))
+	})
+}
+
+// At the limit for its volume, a member rejects only growth, says why, and accepts growth again after a delete.
+func TestVolumeLimitsData(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		s := startServer(t, "--backup-dir=off")
+		s.store.quota.DiskReserve = 1 << 20 // less than the flag allows, so that little data is needed
+		m := runSoleMember(t, s)
+		m.volume.Store(space.Reserve(1 << 20).DiskFor(5 << 20))
+		m.propose(kv.Command{Op: kv.OpGrant, Lease: 7, TTL: time.Minute})
+		m.pass(10 * time.Second)
+
+		if err := m.write(6, 12); !errors.Is(err, errs.VolumeTooSmall) {
+			t.Fatalf("writing 6 MiB returned %v, want %v", err, errs.VolumeTooSmall)
+		}
+		if problems := fmt.Sprint(m.status().Problems); !strings.Contains(problems, "the volume is too small") {
+			t.Errorf("the problems are %s, want one about the volume", problems)
+		}
+		if !m.store.Full() || !m.store.Gauges().DiskLow {
+			t.Errorf("Full is %v and the gauge is %v, want both to be true", m.store.Full(), m.store.Gauges().DiskLow)
+		}
+
+		must(t, m.write(1, 2))
+		m.propose(kv.Command{Op: kv.OpKeepAlive, Lease: 7})
+		m.propose(kv.Command{Op: kv.OpDeleteRange})
+		synctest.Wait()
+		must(t, m.write(2, 4))
+	})
+}
+
+// The history does not count as overhead, which would be deducted from the history's own share of the memory.
+func TestHistoryKeepsItsShareOfMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // not parallel, because the member measures the heap of the whole process
+		const mebibytes = 48
+		baseline := host.MeasureHeap()
+		// A tenth of this memory is for overhead. That is enough for the rest of the heap, but not for the history too.
+		s := startServerWithMemory(t, 240<<20+12*baseline, "--backup-dir=off", "--catch-up-bytes=0")
+		m := runSoleMember(t, s)
+		m.volume.Store(0) // an unknown size sets no limit
+		must(t, m.write(mebibytes, 2*mebibytes))
+		m.propose(kv.Command{Op: kv.OpDeleteRange})
+		for range 20 {
+			m.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+			runtime.GC()
+			m.pass(time.Second)
+		}
+
+		h := m.store.data.History()
+		if h.Bytes() < mebibytes<<20 {
+			t.Errorf("the history has %d MiB, want at least %d", h.Bytes()>>20, mebibytes)
+		}
+		if want := m.cfg.Memory.MaxState(m.cfg.MaxDataBytes, 0); h.Limits().Total != want {
+			t.Errorf("data and history are limited to %d MiB, want %d", h.Limits().Total>>20, want>>20)
+		}
+	})
+}
+
+// A backup after a large delete would not contain the deleted keys, so it must not displace them from the history.
+func TestDeleteOutranksNextBackup(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		const reserve = space.Reserve(128 << 20)
+		m := startSoleMember(t, "--disk-reserve=128MiB")
+		m.backupsAfter(time.Minute)
+		m.capacity.Store(reserve.DiskFor(22 << 20)) // enough for the data, but not for a backup as well
+		m.pass(10 * time.Second)
+		must(t, m.write(20, 40))
+
+		before := m.status().Revision
+		m.propose(kv.Command{Op: kv.OpDeleteRange, Span: record.Span{Start: "1", End: "3"}}) // 22 of the 40 keys
+		m.backupsAfter(time.Minute)
+		if got := m.status().CompactRevision; got > before {
+			t.Errorf("the history begins after revision %d, want it to include the delete at %d", got, before+1)
+		}
 	})
 }
 

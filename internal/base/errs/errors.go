@@ -111,6 +111,9 @@ var (
 	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk is nearly full",
 		"free some disk space on the members that pontoon status reports; "+
 			"reads and a limited number of deletes still work, and writes resume automatically")
+	VolumeTooSmall = New(api.CodeDiskLow, "Volume too small", "the volume is too small for more data",
+		"delete keys (without an Idempotency-Key, because its result would be stored), "+
+			"or enlarge the members' volumes; reads and deletes still work")
 	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+
 			"or raise --max-data-bytes on all members; reads and deletes still work")

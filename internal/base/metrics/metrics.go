@@ -73,7 +73,7 @@ type State struct {
 	Unavailable        bool    `name:"unavailable" help:"1 while this member sends its clients to other members."`
 	FailingTasks       int     `name:"failing_tasks" help:"Background tasks that are failing; pontoon status describes them."`
 	SyncSeconds        float64 `name:"disk_sync_seconds" help:"Current duration of a log write; rises while a write is hung."`
-	DiskLow            bool    `name:"disk_low" help:"1 while less than the disk reserve is free."`
+	DiskLow            bool    `name:"disk_low" help:"1 while less than the disk reserve is free, or the volumes are too small."`
 	DiskFreeBytes      int64   `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
 	DiskReserveBytes   int64   `name:"disk_reserve_bytes" help:"Minimum free disk space for writes (--disk-reserve)."`
 	MemoryLow          bool    `name:"memory_low" help:"1 while writes that add data are rejected because of low memory."`

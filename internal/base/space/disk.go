@@ -1,9 +1,6 @@
 package space
 
-import (
-	"math/bits"
-	"slices"
-)
+import "math/bits"
 
 // Other programs share the disk, so it has no fixed shares. Instead, a member divides its capacity: the free space plus
 // the space of its own files. Unlike the free space, the capacity does not change while a snapshot is written and the
@@ -104,7 +101,7 @@ type Plan struct {
 }
 
 // StateLimits are the sizes of the state that a member has room for. The history is replicated, so the member cannot
-// enforce them itself; see ClusterLimit. Zero means that the member sets no limit.
+// enforce them itself; see Voters. Zero means that the member sets no limit.
 type StateLimits struct {
 	Disk   int64 // alongside the files of other programs; zero if a shorter history would not help
 	Volume int64 // if the member had its file system to itself
@@ -234,27 +231,4 @@ func roundLimit(limit int64) int64 {
 	limit = min(max(limit, MinHistory), Unlimited)
 	shift := bits.Len64(uint64(limit)) - 6
 	return limit >> shift << shift
-}
-
-// ClusterLimit returns the size of the state that the voters' disks have room for. The state must fit on every volume.
-// Other programs, on the other hand, shorten the history only if they leave too little space on a majority of the
-// disks.
-func ClusterLimit(voters []StateLimits) int64 {
-	limit := int64(Unlimited)
-	var disks []int64
-	for _, v := range voters {
-		if v.Volume > 0 {
-			limit = min(limit, v.Volume)
-		}
-		if v.Disk > 0 {
-			disks = append(disks, v.Disk)
-		}
-	}
-
-	majority := len(voters)/2 + 1
-	if len(disks) < majority { // a shorter history would not keep writes going
-		return limit
-	}
-	slices.Sort(disks)
-	return min(limit, disks[len(disks)-majority])
 }

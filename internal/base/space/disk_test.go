@@ -44,7 +44,7 @@ func (m *member) update(n int64) {
 // follow carries out the plan, and writes up to n bytes of a snapshot.
 func (m *member) follow(n int64) Plan {
 	p := m.Plan()
-	m.History = min(m.History, max(ClusterLimit([]StateLimits{p.Limits})-m.Data, MinHistory))
+	m.History = min(m.History, max(Voters{{StateLimits: p.Limits}}.MaxStateOnDisks(m.Reserve, m.Data, Unlimited)-m.Data, MinHistory))
 	if p.DeleteBackups > m.Backups.Older {
 		m.grow(&m.Backups.Latest, -m.Backups.Latest)
 	}
@@ -177,31 +177,6 @@ func TestDefaultBackupsLeaveAFifthFree(t *testing.T) {
 		d.Backups.Default = tt.isDefault
 		if p := d.Plan(); p.DeleteBackups != tt.want || !p.NextBackupFits {
 			t.Errorf("%s: the plan is %+v, want to delete %d bytes", name, p, tt.want)
-		}
-	}
-}
-
-func TestClusterLimit(t *testing.T) {
-	roomy := StateLimits{Disk: 900, Volume: 1000}
-	crowded := StateLimits{Disk: 100, Volume: 1000}
-	full := StateLimits{Volume: 1000}
-	small := StateLimits{Disk: 200, Volume: 300}
-	for name, tt := range map[string]struct {
-		voters []StateLimits
-		want   int64
-	}{
-		"one crowded disk":       {[]StateLimits{crowded, roomy, roomy}, 900},
-		"one full disk":          {[]StateLimits{roomy, full, roomy}, 900},
-		"two crowded disks":      {[]StateLimits{crowded, roomy, crowded}, 100},
-		"the majority needs it":  {[]StateLimits{crowded, full, roomy}, 100},
-		"there is no majority":   {[]StateLimits{crowded, full, full}, 1000},
-		"one small volume":       {[]StateLimits{roomy, roomy, small}, 300},
-		"a single member":        {[]StateLimits{crowded}, 100},
-		"two voters":             {[]StateLimits{roomy, crowded}, 100},
-		"no sizes were reported": {[]StateLimits{{}}, Unlimited},
-	} {
-		if got := ClusterLimit(tt.voters); got != tt.want {
-			t.Errorf("%s: the limit is %d, want %d", name, got, tt.want)
 		}
 	}
 }

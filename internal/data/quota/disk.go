@@ -40,7 +40,8 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 	}
 
 	plan := disk.Plan()
-	if len(p.capacities) < capacitySamples/2 { // dropping history cannot be undone, so it needs several measurements
+	// Dropping history cannot be undone, so it needs several measurements.
+	if plan.Limits.Disk > 0 && len(p.capacities) < capacitySamples/2 {
 		plan.Limits.Disk = plan.Limits.Volume
 	}
 	p.Monitor.stateLimits.Store(plan.Limits)

@@ -8,11 +8,11 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// InMargin reports whether to accept a command even though Check returned err: the data has reached its limit, but the
-// command creates no key and keeps the data within kv.UpdateMargin of the limit. There is no margin for disk or heap
-// shortages. growth is kv.State.Growth.
+// InMargin reports whether to accept a command even though Check returned err: the data has reached its limit for the
+// memory or the volumes, but the command creates no key and keeps the data within kv.UpdateMargin of that limit. There
+// is no margin for disk or heap shortages. growth is kv.State.Growth.
 func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
-	if !errors.Is(err, errs.MemoryLow) {
+	if !errors.Is(err, errs.MemoryLow) && !errors.Is(err, errs.VolumeTooSmall) {
 		return false
 	}
 	if c.Op != kv.OpPut && c.Op != kv.OpTxn {
@@ -23,6 +23,13 @@ func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv
 	}
 
 	more := growth(c)
-	beyondMargin := exceeds(m.Data()+more.Bytes-kv.UpdateMargin, m.MaxData())
-	return more.Keys == 0 && !beyondMargin
+	size := m.Data() + more.Bytes - kv.UpdateMargin
+	if more.Keys > 0 || exceeds(size, m.MaxData()) {
+		return false
+	}
+
+	// The data can be far above the volumes' limit, for example after a move to smaller ones. The reserve still
+	// protects the disk then, so there is no reason to reject an update that adds nothing.
+	addsNothing := more.Bytes <= 0 && c.IdempotencyKey == nil
+	return addsNothing || !exceeds(size, m.maxOnVolumes.Load())
 }

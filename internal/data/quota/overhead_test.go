@@ -3,6 +3,8 @@ package quota
 import (
 	"testing"
 	"time"
+
+	"pontoon/internal/base/space"
 )
 
 func TestOnlyLastingOverheadCounts(t *testing.T) {
@@ -46,7 +48,7 @@ func TestOverheadShortensHistory(t *testing.T) {
 	m.SetMaxData(m.Memory.MaxData())
 	for overhead, want := range map[int64]int64{0: 640, 128: 640, 192: 576, 900: 520} {
 		m.overhead.Store(overhead << 20)
-		if got, _ := m.MaxState(); got != want<<20 {
+		if got, _ := m.MaxState(space.Unlimited); got != want<<20 {
 			t.Errorf("with an overhead of %d MiB, the limit is %d MiB, want %d", overhead, got>>20, want)
 		}
 	}

@@ -10,6 +10,7 @@
 package quota
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,14 +35,15 @@ type Monitor struct {
 	DiskReserve int64 // disk space that must stay free
 	Memory      space.Memory
 
-	maxData  atomic.Int64 // memory limit for the data; zero means no limit
-	data     atomic.Int64 // memory used by the data (kv.State.Memory)
-	history  atomic.Int64 // memory used by the history (history.History.Bytes)
-	heap     atomic.Int64 // live heap
-	overhead atomic.Int64 // see overheadMeter
-	free     atomic.Int64 // free disk space
-	disk     wait.Value[api.Shortage]
-	cluster  wait.Value[Cluster]
+	maxData      atomic.Int64 // memory limit for the data; zero means no limit
+	maxOnVolumes atomic.Int64 // see space.Voters.MaxDataOnVolumes; zero means no limit
+	data         atomic.Int64 // memory used by the data (kv.State.Memory)
+	history      atomic.Int64 // memory used by the history (history.History.Bytes)
+	heap         atomic.Int64 // live heap
+	overhead     atomic.Int64 // see overheadMeter
+	free         atomic.Int64 // free disk space
+	disk         wait.Value[api.Shortage]
+	cluster      wait.Value[Cluster]
 
 	stateLimits wait.Value[space.StateLimits] // set by DiskPlanner
 
@@ -52,7 +54,7 @@ type Monitor struct {
 type Cluster struct {
 	Shortage        api.Shortage // no majority of the voters has more space than this
 	OthersHaveSpace bool         // a majority of the voters has space, not counting this member
-	MaxState        int64        // the result of space.ClusterLimit; zero means no limit
+	Voters          space.Voters
 }
 
 const (
@@ -80,7 +82,10 @@ func (m *Monitor) Shortage() api.Shortage {
 }
 
 // SetCluster records the voters' free space.
-func (m *Monitor) SetCluster(c Cluster) { m.cluster.Store(c) }
+func (m *Monitor) SetCluster(c Cluster) {
+	m.cluster.Store(c)
+	m.maxOnVolumes.Store(c.Voters.MaxDataOnVolumes(space.Reserve(m.DiskReserve)))
+}
 
 // clusterShortage returns what the cluster is low on. If the majority depends on this member, the member's own shortage
 // counts immediately, before the next poll. However, the result is DiskFull only if SetCluster has reported it, because
@@ -99,11 +104,11 @@ func (m *Monitor) clusterShortage() api.Shortage {
 
 // Full reports whether the whole cluster rejects commands that add data.
 func (m *Monitor) Full() bool {
-	return m.clusterShortage() != api.NoShortage || exceeds(m.data.Load(), m.maxData.Load())
+	return m.clusterShortage() != api.NoShortage || exceeds(m.data.Load(), m.maxData.Load()) || m.VolumeTooSmall()
 }
 
-// Check returns an error if a command must not be proposed now: errs.DiskLow or errs.MemoryLow if the cluster is full,
-// and errs.MemberFull if only this member is.
+// Check returns an error if a command must not be proposed now: errs.DiskLow, errs.MemoryLow or errs.VolumeTooSmall if
+// the cluster is full, and errs.MemberFull if only this member is.
 func (m *Monitor) Check(c *kv.Command) error {
 	cluster := m.clusterShortage()
 	if cluster != api.DiskFull && m.deletes.Load()+m.renewals.Load() != 0 {
@@ -121,6 +126,8 @@ func (m *Monitor) Check(c *kv.Command) error {
 	case exceeds(m.data.Load(), m.maxData.Load()):
 		return fmt.Errorf("%w: the data uses %d MiB; the limit is %d MiB",
 			errs.MemoryLow, m.data.Load()>>20, m.maxData.Load()>>20)
+	case m.VolumeTooSmall():
+		return m.volumeError()
 	case cluster == api.MemoryLow:
 		return fmt.Errorf("%w; this one uses %d of %d MiB, including requests in progress",
 			errs.HeapLow, m.heap.Load()>>20, m.Memory.MaxHeap()>>20)
@@ -163,8 +170,18 @@ func (m *Monitor) Problem() error {
 	case m.MemoryLow():
 		return fmt.Errorf("%w, and writes that add data are rejected; delete keys, or give all members more memory",
 			errs.MemoryLow)
+	case m.VolumeTooSmall():
+		return fmt.Errorf("%w; delete keys, or enlarge the volumes", m.volumeError())
 	}
 	return nil
+}
+
+// VolumeTooSmall reports whether commands that add data are rejected because no majority of the volumes has room.
+func (m *Monitor) VolumeTooSmall() bool { return exceeds(m.Data(), m.maxOnVolumes.Load()) }
+
+func (m *Monitor) volumeError() error {
+	return fmt.Errorf("%w: the data uses %d MiB; the limit is %d MiB",
+		errs.VolumeTooSmall, m.Data()>>20, m.maxOnVolumes.Load()>>20)
 }
 
 func exceeds(n, limit int64) bool { return limit > 0 && n > limit }
@@ -190,13 +207,25 @@ func (m *Monitor) SetMaxData(n int64) { m.maxData.Store(n) }
 func (m *Monitor) StateLimits() space.StateLimits { return m.stateLimits.Load() }
 
 // MaxState returns the cluster's limit for data and history together, and the resource that determines it:
-// api.MemoryLow or api.DiskLow.
-func (m *Monitor) MaxState() (int64, api.Shortage) {
-	memory := m.Memory.MaxState(m.MaxData(), m.overhead.Load())
-	if disk := m.cluster.Load().MaxState; exceeds(memory, disk) {
+// api.MemoryLow or api.DiskLow. current is the limit that is in effect.
+func (m *Monitor) MaxState(current int64) (int64, api.Shortage) {
+	voters := m.cluster.Load().Voters
+	memory := m.maxStateInMemory(voters, current)
+	disk := voters.MaxStateOnDisks(space.Reserve(m.DiskReserve), m.Data(), current)
+	if disk < memory {
 		return disk, api.DiskLow
 	}
 	return memory, api.MemoryLow
+}
+
+// maxStateInMemory returns the size of the state that fits in the memory of every voter. However, a minority whose
+// limit the data alone exceeds cannot lower the current limit, because writes would be rejected anyway.
+func (m *Monitor) maxStateInMemory(voters space.Voters, current int64) int64 {
+	overhead := m.overhead.Load()
+	forAll := m.Memory.MaxState(m.MaxData(), overhead)
+	maxData := cmp.Or(voters.MaxDataWithoutMinority(m.Data()), m.MaxData())
+	withoutMinority := m.Memory.MaxState(maxData, overhead)
+	return min(max(forAll, current), withoutMinority)
 }
 
 // Data returns the memory used by the data.
@@ -235,6 +264,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	var collected time.Time
 	var meter overheadMeter
 	memoryWasLow := false
+	volumeWasTooSmall := false
 	pause := lookEvery
 	for {
 		m.CheckDisk(free, log)
@@ -265,10 +295,24 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 				log.Info("memory is no longer low: accepting all writes", zap.Int64("data_bytes", m.Data()))
 			}
 		}
+		if tooSmall := m.VolumeTooSmall(); tooSmall != volumeWasTooSmall {
+			volumeWasTooSmall = tooSmall
+			m.logVolume(tooSmall, log)
+		}
 		if wait.Sleep(ctx, lookEvery) != nil {
 			return
 		}
 	}
+}
+
+func (m *Monitor) logVolume(tooSmall bool, log *zap.Logger) {
+	if !tooSmall {
+		log.Info("the volumes have room for more data again", zap.Int64("data_bytes", m.Data()))
+		return
+	}
+	log.Error("the volume is too small for more data: rejecting writes that add data; delete keys, or enlarge the volumes",
+		zap.Int64("data_bytes", m.Data()),
+		zap.Int64("limit_bytes", m.maxOnVolumes.Load()))
 }
 
 const (

@@ -72,7 +72,7 @@ func (r *Retention) Next(now time.Time, h history.History) *kv.Command {
 	}
 	to = min(to, h.Revision()-1) // some clients start their watches at the current revision
 
-	if limits := r.limits(); limits != h.Limits() {
+	if limits := r.limits(h.Limits()); limits != h.Limits() {
 		return &kv.Command{Op: kv.OpLimitHistory, Limits: &limits}
 	}
 	if to > h.Compacted() {
@@ -81,9 +81,9 @@ func (r *Retention) Next(now time.Time, h history.History) *kv.Command {
 	return nil
 }
 
-// limits returns the limits that the state should enforce.
-func (r *Retention) limits() history.Limits {
-	total, scarce := r.Monitor.MaxState()
+// limits returns the limits that the state should enforce instead of the current ones.
+func (r *Retention) limits(current history.Limits) history.Limits {
+	total, scarce := r.Monitor.MaxState(current.Total)
 	return history.Limits{
 		Total:   total,
 		ForDisk: scarce == api.DiskLow,

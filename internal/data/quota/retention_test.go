@@ -3,6 +3,7 @@ package quota
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -221,7 +222,7 @@ func TestHistoryWhileDisksAreLow(t *testing.T) {
 	}
 
 	for _, limit := range []int64{20 << 20, 1 << 20} {
-		c.monitor.SetCluster(Cluster{MaxState: limit})
+		c.monitor.SetCluster(Cluster{Voters: space.Voters{{StateLimits: space.StateLimits{Disk: limit}}}})
 		c.pass(time.Minute)
 		room := max(limit-c.state.Memory(), space.MinHistory)
 		if h := c.state.History(); h.Bytes() > room || h.Bytes() < room/3 || !c.shortenedForDisk() {
@@ -236,5 +237,46 @@ func TestHistoryWhileDisksAreLow(t *testing.T) {
 	c.pass(time.Hour)
 	if !c.has(deleted) {
 		t.Error("the history is still limited after the shortage has ended")
+	}
+}
+
+// A voter's memory limits the history, unless the voter is in a minority whose limits the data alone exceeds.
+func TestVotersWithLessMemory(t *testing.T) {
+	const data, current = 100, 1000 // all sizes are in MiB
+	for name, tt := range map[string]struct {
+		maxData []int64
+		want    int64
+	}{
+		"one holds the data":            {[]int64{800, 800, 100}, 125},
+		"one does not hold the data":    {[]int64{800, 800, 99}, current},
+		"the others have more room":     {[]int64{4000, 4000, 8}, current},
+		"one of two voters":             {[]int64{800, 8}, current},
+		"one holds it and one does not": {[]int64{800, 800, 800, 200, 8}, 250},
+		"a majority does not hold it":   {[]int64{800, 80, 80}, 100},
+		"all have more room":            {[]int64{4000, 4000, 4000}, 5000},
+	} {
+		var voters space.Voters
+		for _, limit := range tt.maxData {
+			voters = append(voters, space.Voter{MaxData: limit << 20})
+		}
+		var m Monitor
+		m.SetData(data << 20)
+		m.SetMaxData(slices.Min(tt.maxData) << 20)
+		m.SetCluster(Cluster{Voters: voters})
+		if got, _ := m.MaxState(current << 20); got != tt.want<<20 {
+			t.Errorf("%s: data and history are limited to %d MiB, want %d", name, got>>20, tt.want)
+		}
+	}
+}
+
+func TestMistypedLimitKeepsHistory(t *testing.T) {
+	c := newTestCluster(64 << 20)
+	first := c.put()
+	c.write(20, 20)
+	c.monitor.SetMaxData(1 << 20)
+	c.monitor.SetCluster(Cluster{Voters: space.Voters{{MaxData: 1 << 20}, {MaxData: 64 << 20}, {MaxData: 64 << 20}}})
+	c.pass(time.Minute)
+	if !c.has(first) {
+		t.Errorf("the history begins after revision %d, want it to include %d", c.state.History().Compacted(), first)
 	}
 }

@@ -393,6 +393,7 @@ var errorTable = []struct{ err, answer error }{
 	{errs.StateSuspect, rpctypes.ErrGRPCNoLeader},
 	{errs.Stopping, rpctypes.ErrGRPCStopped},
 	{errs.DiskLow, rpctypes.ErrGRPCNoSpace},
+	{errs.VolumeTooSmall, rpctypes.ErrGRPCNoSpace},
 	{errs.MemoryLow, rpctypes.ErrGRPCNoSpace},
 	{errs.QuotaExceeded, rpctypes.ErrGRPCNoSpace},
 	{errs.Precondition, rpctypes.ErrGRPCKeyNotFound}, // a put that keeps the value or lease of a missing key

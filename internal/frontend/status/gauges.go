@@ -34,7 +34,7 @@ func (r *Reporter) Gauges() metrics.State {
 		FailingTasks:    len(logging.Failures(r.o.Log)),
 
 		SyncSeconds:      now.SyncTime.Seconds(),
-		DiskLow:          quota.DiskLow(),
+		DiskLow:          quota.DiskLow() || quota.VolumeTooSmall(),
 		DiskFreeBytes:    quota.DiskFree(),
 		DiskReserveBytes: quota.DiskReserve,
 		MemoryLow:        quota.MemoryLow(),

@@ -48,6 +48,9 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 
+	// Until the first poll has ended, this member's own limit must not count as that of a majority.
+	r.o.Quota.SetCluster(quota.Cluster{Voters: make(space.Voters, len(r.table().Voters()))})
+
 	var known map[uint64]report
 	pause := 0 // seconds until the next poll
 	for {
@@ -181,7 +184,7 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	if len(all) >= majority {
 		cluster.Shortage = all[majority-1]
 	}
-	cluster.MaxState = r.maxState(known, cluster.Shortage)
+	cluster.Voters = r.roomOfVoters(known, cluster.Shortage)
 	r.o.Quota.SetCluster(cluster)
 	r.updateHealth(func(h *consensus.Health) { h.LeasesPaused = cluster.Shortage == api.DiskFull })
 	if cluster.OthersHaveSpace && r.o.Quota.Shortage() != api.NoShortage {
@@ -197,12 +200,12 @@ func (r *Reporter) isDown(id uint64, known map[uint64]report) bool {
 	return time.Since(known[id].at) > silenceLimit && !slices.ContainsFunc(known[r.Leader()].Peers, reachesLeader)
 }
 
-// maxState returns how much data and history the voters' disks have room for, in bytes.
+// roomOfVoters returns how much data and history each voter has room for.
 //
 // A voter that is down may only be restarting. Its room therefore still counts, until the cluster rejects writes.
-func (r *Reporter) maxState(known map[uint64]report, cluster api.Shortage) int64 {
+func (r *Reporter) roomOfVoters(known map[uint64]report, cluster api.Shortage) space.Voters {
 	disksAreLow := quota.CompareShortages(cluster, api.DiskLow) >= 0
-	var all []space.StateLimits
+	var all space.Voters
 	for id, voter := range known {
 		limits := space.StateLimits{Disk: voter.Sizes.DiskLimitBytes, Volume: voter.Sizes.VolumeLimitBytes}
 		switch {
@@ -211,7 +214,7 @@ func (r *Reporter) maxState(known map[uint64]report, cluster api.Shortage) int64
 		case limits.Volume == 0:
 			limits.Disk = space.Unlimited // it has not reported its space yet
 		}
-		all = append(all, limits)
+		all = append(all, space.Voter{StateLimits: limits, MaxData: voter.Sizes.MaxDataBytes})
 	}
-	return space.ClusterLimit(all)
+	return all
 }

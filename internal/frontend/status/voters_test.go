@@ -178,9 +178,34 @@ func TestVotersShareTheirDiskLimits(t *testing.T) {
 				peers[2].Shortage = api.DiskLow
 			}
 			monitorVoters(r, 55*time.Second)
-			if got, _ := r.o.Quota.MaxState(); got != want {
+			if got, _ := r.o.Quota.MaxState(700); got != want {
 				t.Errorf("the limit is %d, want %d", got, want)
 			}
 		}
+	})
+}
+
+// A leader whose own limit is mistyped keeps the history, even while its first poll is waiting for the others.
+func TestOwnLimitIsInMinority(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		respond := make(chan struct{})
+		r := newReporter([]membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}, func(uint64) *api.Status {
+			<-respond
+			return &api.Status{Sizes: api.Sizes{MaxDataBytes: 400 << 20}}
+		})
+		r.o.Config.MaxDataBytes = 1 << 20
+		r.o.Quota.SetMaxData(1 << 20)
+		r.o.Quota.SetData(100 << 20)
+		wantLimit := func(when string, mebibytes int64) {
+			synctest.Wait()
+			if got, _ := r.o.Quota.MaxState(1000 << 20); got != mebibytes<<20 {
+				t.Errorf("%s the first poll, the limit is %d MiB, want %d", when, got>>20, mebibytes)
+			}
+		}
+
+		go r.MonitorVoters(t.Context())
+		wantLimit("during", 1000)
+		close(respond)
+		wantLimit("after", 500)
 	})
 }
