@@ -32,9 +32,22 @@ func (r *Replica) CredentialsVersion() (n uint64) {
 	return n
 }
 
-// Authorize checks whether the token that sent c may do so, according to this member's state, which may be outdated. It
+// CheckSender checks c against the rights and limits of the token that sent it, so that a command that the state machine
+// would refuse takes no space in the log. It returns the command to propose, which is a copy if c names the leases of
+// other tokens. catchUp must wait until the state has all acknowledged writes.
+//
+// Errors are errs.Forbidden, errs.QuotaExceeded, errs.TooManyIdempotencyKeys, and those of catchUp.
+func (r *Replica) CheckSender(ctx context.Context, c *kv.Command, catchUp func(context.Context) error) (*kv.Command, error) {
+	c, ok := r.authorize(c)
+	if !ok {
+		return nil, errs.Forbidden
+	}
+	return c, r.checkLimits(ctx, c, catchUp)
+}
+
+// authorize checks whether the token that sent c may do so, according to this member's state, which may be outdated. It
 // returns the command to propose: leases of other tokens are replaced by one that does not exist.
-func (r *Replica) Authorize(c *kv.Command) (*kv.Command, bool) {
+func (r *Replica) authorize(c *kv.Command) (*kv.Command, bool) {
 	if c.By == "" {
 		return c, true
 	}
@@ -59,25 +72,25 @@ func (r *Replica) Growth(c *kv.Command) kv.Usage {
 	return r.State.Growth(c)
 }
 
-// CheckLimits returns an error if the state machine would refuse c because of the limits of the token that sent it. The
-// client may have freed space through another member, so CheckLimits calls catchUp and checks again before it returns
+// checkLimits returns an error if the state machine would refuse c because of the limits of the token that sent it. The
+// client may have freed space through another member, so checkLimits calls catchUp and checks again before it returns
 // such an error.
-func (r *Replica) CheckLimits(ctx context.Context, c *kv.Command, catchUp func(context.Context) error) error {
+func (r *Replica) checkLimits(ctx context.Context, c *kv.Command, catchUp func(context.Context) error) error {
 	hasToken := c.By != "" && c.By != kv.Anonymous
 	if !hasToken || !c.Grows() {
 		return nil
 	}
-	if err := r.checkLimits(c); err == nil {
+	if err := r.checkLocalLimits(c); err == nil {
 		return nil
 	}
 
 	if err := catchUp(ctx); err != nil {
 		return err
 	}
-	return r.checkLimits(c)
+	return r.checkLocalLimits(c)
 }
 
-func (r *Replica) checkLimits(c *kv.Command) error {
+func (r *Replica) checkLocalLimits(c *kv.Command) error {
 	r.RLock()
 	defer r.RUnlock()
 	switch {

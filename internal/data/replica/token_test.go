@@ -33,14 +33,14 @@ func newTokenReplica(t *testing.T) (r *Replica, principal string) {
 // A token can write only its own keys, and cannot find out which leases other clients have.
 func TestAuthorize(t *testing.T) {
 	r, app := newTokenReplica(t)
-	if _, ok := r.Authorize(&kv.Command{Op: kv.OpPut, Key: "b/2", By: app}); ok {
+	if _, ok := r.authorize(&kv.Command{Op: kv.OpPut, Key: "b/2", By: app}); ok {
 		t.Error("the token may write a key outside its prefix")
 	}
 	own := &kv.Command{Op: kv.OpPut, Key: "a/1", By: app}
-	if c, ok := r.Authorize(own); !ok || c != own {
+	if c, ok := r.authorize(own); !ok || c != own {
 		t.Errorf("a put of its own key became %+v, %v", c, ok)
 	}
-	c, ok := r.Authorize(&kv.Command{Op: kv.OpRevoke, Lease: 7, By: app})
+	c, ok := r.authorize(&kv.Command{Op: kv.OpRevoke, Lease: 7, By: app})
 	if _, exists := r.State.Lease(c.Lease); !ok || exists {
 		t.Errorf("revoking another client's lease became %+v, %v; want a lease that does not exist", c, ok)
 	}
@@ -59,7 +59,7 @@ func TestReaderCannotPropose(t *testing.T) {
 		{Op: kv.OpTxn, Txn: &kv.Txn{}},
 	} {
 		c.By = reader.Principal
-		if _, ok := r.Authorize(&c); ok {
+		if _, ok := r.authorize(&c); ok {
 			t.Errorf("the reader may propose %+v", c)
 		}
 	}
@@ -77,7 +77,7 @@ func TestCheckLimits(t *testing.T) {
 		{"a/1", "b/1", errs.NoLeader, nil},
 	} {
 		r, app := newTokenReplica(t)
-		err := r.CheckLimits(t.Context(), &kv.Command{Op: kv.OpPut, Key: row.key, By: app}, func(context.Context) error {
+		err := r.checkLimits(t.Context(), &kv.Command{Op: kv.OpPut, Key: row.key, By: app}, func(context.Context) error {
 			r.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpDelete, Key: row.deleted}}}, nil)
 			return row.failure
 		})

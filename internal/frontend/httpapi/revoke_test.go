@@ -49,27 +49,13 @@ func eachRevocation(
 // No change is applied after its credentials were revoked, even if the member learns of the revocation only after it
 // has accepted the request. The same holds for reading tokens.
 func TestRevokedCredentialsChangeNothing(t *testing.T) {
-	fill := strings.NewReplacer("{key}", "a/1", "{id}", "1", "{name}", "app")
-	const peer = `{"peer_url":"http://h:1"}`
-	bodies := map[string]string{
-		"POST /v1/kv": `{"key":"a","value":"1"}`, "POST /v1/txn": `{"then":[{"put":{"key":"a","value":"1"}}]}`,
-		"POST /v1/leases": `{"ttl":"1m"}`, "POST /v1/tokens": `{"name":"mine","tokens":true}`,
-		"POST /v1/tokens/{name}": `{"new_secret":true}`,
-		"POST /v1/members":       peer, "PUT /v1/members/{id}": peer, "POST /v1/leader": `{"to":2}`, "POST /{id}": "http://h:1",
-	}
 	for _, rt := range newRoutes(testHandlers) {
 		method, _, _ := strings.Cut(rt.methods, ", ")
 		if method == "GET" && rt.needs != needTokens {
 			continue
 		}
-		call, target := method+" "+rt.path, fill.Replace(rt.path)
-		if call == "DELETE /v1/kv" {
-			target += "?prefix=a/"
-		} else if call == "DELETE /v1/changes" {
-			target += "?all=true"
-		} else if call == "POST /v1/undo" {
-			target += "?prefix=b/&revision=1&delete"
-		}
+		call := method + " " + rt.path
+		target, body := validRequest(method, rt.path)
 		eachRevocation(t, call, func(t *testing.T, h http.Handler, b *securedReference, header string, revoke func()) {
 			var want uint64
 			b.delayed = func() { revoke(); want = b.hash() }
@@ -80,7 +66,7 @@ func TestRevokedCredentialsChangeNothing(t *testing.T) {
 				}
 				return nil
 			}
-			c, body := pipeServer(t, h), bodies[call]
+			c := pipeServer(t, h)
 			c.Send(fmt.Sprintf("%s %s HTTP/1.1\r\nHost: h\r\n%sContent-Length: %d\r\n\r\n%s", method, target, header, len(body), body))
 			if a := c.Response(method); a.Status != http.StatusUnauthorized || b.hash() != want {
 				t.Errorf("%d %s", a.Status, a.Body)
