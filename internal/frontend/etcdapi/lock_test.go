@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
 )
@@ -104,6 +105,45 @@ func TestCanceledLock(t *testing.T) {
 		t.Error("two hold the lock")
 	}
 	poll.Until(t, "one who wants it", func() bool { return n.Clone().Len() == 1 })
+}
+
+// A holder that repeats its call, for example after a lost response, keeps the lock if that call fails or is canceled.
+func TestFailedRepetitionKeepsLock(t *testing.T) {
+	calls := map[string]func(context.Context, *Server) error{
+		"Lock": func(ctx context.Context, s *Server) error {
+			return errorOf(s.Lock(ctx, &lpb.LockRequest{Name: []byte("l"), Lease: 5}))
+		},
+		"Campaign": func(ctx context.Context, s *Server) error {
+			return errorOf(s.Campaign(ctx, &epb.CampaignRequest{Name: []byte("l"), Lease: 5}))
+		},
+	}
+	for name, call := range calls {
+		for _, want := range []error{errs.ReadTimeout, context.Canceled} {
+			t.Run(name+", "+want.Error(), func(t *testing.T) {
+				n := serve(t)
+				n.grant(t, 5)
+				if err := call(directCall(t), n.server); err != nil {
+					t.Fatal(err)
+				}
+
+				// The repeated call finds its key, but cannot read whether that key is the oldest one.
+				ctx, giveUp := context.WithCancel(directCall(t))
+				defer giveUp()
+				n.OnAccepted = func() {
+					n.Unconfirmed = errs.ReadTimeout
+					if want == context.Canceled {
+						giveUp()
+					}
+				}
+				if err := call(ctx, n.server); !errors.Is(err, want) {
+					t.Errorf("the repeated call returned %v, want %v", err, want)
+				}
+				if _, held := n.Clone().Get("l/5"); !held {
+					t.Error("the holder's key was deleted, want it to remain")
+				}
+			})
+		}
+	}
 }
 
 func TestElectionService(t *testing.T) {
