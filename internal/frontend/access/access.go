@@ -106,6 +106,11 @@ type Tokens interface {
 	NeedsToken() bool                      // see kv.State.NeedsToken
 	CredentialsVersion() uint64            // see kv.CheckedCredentials
 	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
+
+	// Replaying reports whether the member is still applying the log that it had when it started.
+	Replaying() bool
+	// AwaitReplay waits until Replaying is false. Unlike FreshTokens, it needs no other member.
+	AwaitReplay(ctx context.Context) error
 }
 
 // CheckHost rejects a Host header that somebody else could have registered, unless it is one of Hosts.

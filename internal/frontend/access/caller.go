@@ -248,6 +248,9 @@ func describe(grants []kv.Grant) string {
 // authenticate is lookupToken for a request that begins. A token that this member does not know may have been created
 // a moment ago on another member, so it is looked up again in an up-to-date state.
 func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
+	if err := c.awaitReplay(deadline); err != nil {
+		return nil, err
+	}
 	t, err := c.lookupToken()
 	if err != ErrUnknownToken {
 		return t, err
@@ -263,6 +266,20 @@ func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
 		return nil, err
 	}
 	return c.lookupToken()
+}
+
+// awaitReplay waits until a restarted member has replayed its log. Until then, its state may lack valid tokens, contain
+// revoked ones, or require none at all. The root token does not depend on the state, so it does not have to wait.
+func (c *Caller) awaitReplay(deadline Deadline) error {
+	if !c.Access.Tokens.Replaying() {
+		return nil
+	}
+	if t, err := c.lookupToken(); err == nil && t == root {
+		return nil
+	}
+	ctx, cancel := deadline()
+	defer cancel()
+	return c.Access.Tokens.AwaitReplay(ctx)
 }
 
 // refresh waits until this member knows all tokens that other members know.

@@ -29,6 +29,8 @@ import (
 type stateTokens struct{ *kv.State }
 
 func (stateTokens) FreshTokens(context.Context) error { return nil }
+func (stateTokens) AwaitReplay(context.Context) error { return nil }
+func (stateTokens) Replaying() bool                   { return false }
 
 func loadUsers(t *testing.T, users ...kv.Token) *Access {
 	l := kv.NewLoader(0)

@@ -18,6 +18,14 @@ import (
 // recheckInterval is how often a request in progress checks its credentials.
 const recheckInterval = 400 * time.Millisecond
 
+// errNewPrincipal ends a request whose credentials are valid, but whose rights were checked for another principal. This
+// happens when a member catches up, and learns that tokens are required or that the client's token was recreated.
+var errNewPrincipal error = &errs.Error{
+	Err:    errs.Outdated,
+	Detail: "this member's tokens changed while the request was in progress",
+	Hint:   "retry with the same credentials",
+}
+
 // usedRights are the rights that a request has needed so far.
 type usedRights struct {
 	right Right
@@ -38,7 +46,8 @@ func (u *usedRights) add(spans []record.Span) (all []record.Span) {
 
 // StillAllowed returns errs.Unauthenticated if the client's credentials are no longer valid, and errs.Forbidden if it
 // has lost a right that Authorize or CheckRead has checked. Call it after reading the state and before sending it: the
-// state may be newer than the revocation, or this member may not have known that tokens are required.
+// state may be newer than the revocation, or this member may not have known that tokens are required. If the
+// credentials are valid but the client must be authorized again, it returns errs.Outdated, which clients retry.
 func (c *Caller) StillAllowed() error {
 	if c.Token == nil {
 		return nil
@@ -48,7 +57,10 @@ func (c *Caller) StillAllowed() error {
 	case err != nil || now == everyone:
 		return err
 	case now.Principal != c.Token.Principal:
-		return ErrUnknownToken
+		if c.Token == everyone || now.Name == c.Token.Name {
+			return errNewPrincipal
+		}
+		return ErrUnknownToken // the certificate is no longer valid, so the client has become anonymous
 	case c.used == nil:
 		return nil
 	case !now.Rights.AllowsReading(c.used.add(nil)):

@@ -123,17 +123,22 @@ func (s *Server) authEnabled(state *kv.State) bool {
 // AuthStatus reports whether calls require a token. A client without a valid one learns nothing else.
 func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
 	resp := &pb.AuthStatusResponse{}
-	_, known := s.known(callOf(ctx))
 	read, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 	defer cancel()
-	return resp, s.node.Read(read, frontend.ReadOptions{}, false, func(v *kv.View) error {
+	err := s.node.Read(read, frontend.ReadOptions{}, false, func(v *kv.View) error {
 		resp.Enabled = s.authEnabled(v.State())
-		if known || !resp.Enabled {
-			resp.Header = s.header(v.Revision())
-			resp.AuthRevision = v.State().AuthRevision() + 1 // etcd starts at 1
-		}
+		resp.Header = s.header(v.Revision())
+		resp.AuthRevision = v.State().AuthRevision() + 1 // etcd starts at 1
 		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
+	_, known := s.known(callOf(ctx)) // after the read, which has brought the tokens up to date
+	if resp.Enabled && !known {
+		return &pb.AuthStatusResponse{Enabled: true}, nil
+	}
+	return resp, nil
 }
 
 // Authenticate returns the token for a user and its password, or for the name of a token and the token itself.
