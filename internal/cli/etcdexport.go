@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -72,13 +73,19 @@ func applyLog(c *cobra.Command, m *join.StoppedMember) error {
 }
 
 // etcdRestoreAdvice says how to restore the snapshot. mustRelist means that watches cannot safely resume in etcd.
+//
+// etcdutl derives the cluster's IDs from the peer URLs and the cluster token. With a token that was used before, a
+// former member that still runs etcd could win the restored cluster's election with its outdated log. So each export
+// gets a new token.
 func etcdRestoreAdvice(name string, mustRelist bool) string {
 	const bump = "--bump-revision 1000000000 --mark-compacted"
-	text := fmt.Sprintf(`Copy this file to every member. On each one, move the data directory aside, and run
-this command with that member's settings:
+	text := fmt.Sprintf(`Stop all members, including those that still run etcd, and copy this file to each of them.
+Run this command on each member, with its own name and URL, and a new directory as DIR. Then replace the directory
+"member" in its data directory with DIR/member. Use this cluster token on all members; it keeps former members out:
 
   etcdutl snapshot restore %s --data-dir DIR --name NAME \
-    --initial-advertise-peer-urls URL --initial-cluster NAME=URL,...`, name)
+    --initial-advertise-peer-urls URL --initial-cluster NAME=URL,... \
+    --initial-cluster-token restored-%016x`, name, rand.Uint64())
 	if mustRelist {
 		return text + " \\\n    " + bump + "\n\nWithout the last two flags, clients could silently miss changes.\n"
 	}

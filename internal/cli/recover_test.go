@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -148,6 +149,17 @@ func TestEtcdExportAppliesWholeLog(t *testing.T) {
 	m.run("--etcd-snapshot="+m.export, 1, "already exists")
 	m.run("--etcd-snapshot=", 1, "name of a file")
 	m.run("--etcd-snapshot=-", 1, "name of a file")
+}
+
+func TestEtcdExportPrintsNewClusterToken(t *testing.T) {
+	m := newMemberFiles(t, 3, kv.NewClusterState())
+	token := regexp.MustCompile(`--initial-cluster-token \S+`)
+	first := token.FindString(m.run("--etcd-snapshot="+m.export, 0))
+	m.must(os.Remove(m.export))
+	second := token.FindString(m.run("--etcd-snapshot="+m.export, 0))
+	if first == second {
+		t.Errorf("two exports printed %q and %q, want different cluster tokens", first, second)
+	}
 }
 
 // Files that a starting member would delete, repair or rewrite are left unchanged.

@@ -1,9 +1,12 @@
 package swap
 
 import (
+	"cmp"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,9 +51,8 @@ func TestExportWithLaggingMember(t *testing.T) {
 		t.Fatal("the dry run does not show that the member is lagging")
 	}
 
-	file := filepath.Join(t.TempDir(), "pontoon.db")
-	c.run(pontoontest.Binary(t), "recover", "--data-dir", followers[1].dir, "--etcd-snapshot", file)
-	c.restoreEtcd(file, c.members...)
+	followers[1].exportTo(c.members...)
+	start(c.etcd, c.members...)
 	w.finish(c.members...)
 
 	checkWatch(t, watch, leased.Header.Revision, len(lagging.revisions()))
@@ -63,6 +65,60 @@ func TestExportWithLaggingMember(t *testing.T) {
 	}
 	_, err = lagging.connect("changed", "other")
 	harness.Must(t, err)
+}
+
+// The operator goes back before the last swap, and misses the member that still runs etcd. Its log has a higher term
+// than the restored ones, so it would win an election.
+func TestExportWithLeftoverEtcd(t *testing.T) {
+	c := newCluster(t, "--initial-cluster-token=etcd-cluster") // etcdutl's default
+	c.create(3)
+	c.swapMajority(1)
+	leftover := c.members[2]
+	c.members = c.members[:2]
+	w := c.write()
+	w.waitForProgress()
+	killAll(c.members...)
+	slices.MaxFunc(c.members, compareLogs).exportTo(c.members...)
+
+	leftover.launch(c.etcd)
+	c.members[0].launch(c.etcd)
+	c.checkKeepRunning(leftover, c.members[0])
+	if leftover.ready() {
+		t.Fatal("the leftover member has formed a majority with a restored one, want it to be rejected")
+	}
+	start(c.etcd, c.members[1])
+	w.finish(c.members...)
+}
+
+// exportTo exports m's data, and restores it on stopped members with the command that the export prints.
+func (m *member) exportTo(members ...*member) {
+	c := m.cluster
+	c.Helper()
+	file := filepath.Join(c.TempDir(), "pontoon.db")
+	out := c.run(pontoontest.Binary(c.T), "recover", "--data-dir", m.dir, "--etcd-snapshot", file)
+	commands := harness.Submatches(`etcdutl (snapshot restore .*)`, strings.ReplaceAll(out, "\\\n", ""))
+	if len(commands) != 1 {
+		c.Fatalf("the export printed %d restore commands, want 1:\n%s", len(commands), out)
+	}
+
+	for _, target := range members {
+		restored := filepath.Join(target.dir, "restored")
+		placeholders := map[string]string{
+			"DIR":          restored,
+			"NAME":         target.name,
+			"URL":          target.peerURL,
+			"NAME=URL,...": target.initialCluster,
+		}
+		var args []string
+		for arg := range strings.FieldsSeq(commands[0]) {
+			args = append(args, cmp.Or(placeholders[arg], arg))
+		}
+		c.run(c.etcdutl, args...)
+
+		current := filepath.Join(target.dir, "member")
+		harness.Must(c, os.Rename(current, current+".~1~"))
+		harness.Must(c, os.Rename(filepath.Join(restored, "member"), current))
+	}
 }
 
 // dryRunPosition returns the last term and the last index of a stopped member's log.

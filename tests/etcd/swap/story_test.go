@@ -3,7 +3,6 @@ package swap
 import (
 	"context"
 	"flag"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -80,9 +79,8 @@ func (s *story) goBack() {
 	}
 
 	newest := slices.MaxFunc(s.members, compareLogs)
-	file := filepath.Join(s.TempDir(), "snapshot.db")
-	s.run(pontoontest.Binary(s.T), "recover", "--data-dir", newest.dir, "--etcd-snapshot", file)
-	s.restoreEtcd(file, s.members...)
+	newest.exportTo(s.members...)
+	start(s.etcd, s.members...)
 	s.checkClients("the way back")
 }
 
