@@ -15,8 +15,9 @@ If the snapshot's name is followed by --, the command instead does a dry run of 
 can replace the etcd member on this machine. Put etcd's flags after the --; ETCD_* variables and --config-file work
 too. Run the command on each member's machine, as the user that runs etcd.
 
-You can leave etcd running: the dry run opens no ports, creates no files, and stops reading if the data needs more
-than half of the free memory. The exit code is 0 only if the swap can go ahead.`
+Leave etcd running on all members: the dry run connects to their peer URLs, and fails if it cannot reach a voter.
+It opens no ports, creates no files, and stops reading if the data needs more than half of the free memory.
+The exit code is 0 only if the swap can go ahead.`
 
 // isDryRun reports whether the arguments of pontoon verify are a file, "--", and any number of etcd's flags.
 func isDryRun(c *cobra.Command) bool { return c.ArgsLenAtDash() == 1 }

@@ -10,10 +10,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -26,6 +29,7 @@ import (
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/replication/etcdswap"
 	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/transport"
 )
 
 // run is a dry run in progress.
@@ -80,7 +84,7 @@ func (r *run) checkMember(ctx context.Context) {
 
 	data, isIntact := r.readData()
 	if isIntact {
-		r.checkCluster(peerID)
+		r.checkCluster(ctx, peerID)
 	} else {
 		add(&r.NotChecked, "etcd's version, members and alarms, because the snapshot was refused")
 	}
@@ -94,7 +98,8 @@ func (r *run) checkMember(ctx context.Context) {
 	r.NotChecked = append(r.NotChecked,
 		"etcd's write-ahead log, changes since the snapshot, and whether the ports can be opened; "+
 			"the member checks these before it locks etcd out",
-		"the other members and the connections to them; repeat this command on each machine",
+		"the other members' settings and their connections to this one; repeat this command on each machine",
+		"whether the members accept each other's certificates, if they use TLS",
 		"whether your clients depend on behavior that differs from etcd's; see docs/etcd.md")
 	add(&r.NotChecked, "the user and resource limits of etcd's service; "+
 		"this report assumes user %d and this process's limits", os.Geteuid())
@@ -193,7 +198,7 @@ func (r *run) checkBackupDir() {
 
 // checkCluster checks what the snapshot says about etcd's cluster. The snapshot may come from any member, so only the
 // name identifies this one.
-func (r *run) checkCluster(peerID *identity.Identity) {
+func (r *run) checkCluster(ctx context.Context, peerID *identity.Identity) {
 	members, err := r.dir.InspectSnapshot(r.snapshot, r.cfg.EnableV2)
 	if err != nil {
 		for _, problem := range r.items(err.Error()) {
@@ -203,7 +208,7 @@ func (r *run) checkCluster(peerID *identity.Identity) {
 	if r.cfg.ForceNewCluster && len(members) > 1 {
 		add(&r.Refused, "--force-new-cluster is only for a cluster that has lost its majority; remove it")
 	}
-	r.warnAboutUnstarted(members)
+	r.checkPeers(ctx, members)
 
 	named := slices.DeleteFunc(slices.Clone(members), func(m membership.Member) bool { return m.Name != r.cfg.Name })
 	switch {
@@ -215,12 +220,42 @@ func (r *run) checkCluster(peerID *identity.Identity) {
 	}
 }
 
-// warnAboutUnstarted warns about members that were added to etcd but have never run. Such members have no name.
-func (r *run) warnAboutUnstarted(members []membership.Member) {
-	for _, m := range members {
-		if m.Name == "" {
-			add(&r.Warnings, "member %x is unstarted; if it is a voter, etcd may lose its majority at the first swap, "+
-				"so start it or remove it before you swap", m.ID)
+// checkPeers connects to each member, including this one, at its first peer URL, which is the one that the swap uses.
+// A healthy etcd does not prove that these URLs work, because it needs connections in only one direction.
+//
+// The swap itself has no such check, because it must work with a dead minority.
+func (r *run) checkPeers(ctx context.Context, members []membership.Member) {
+	if len(members) == 1 { // nobody connects to it
+		return
+	}
+	failures := make([]error, len(members))
+	var dialing sync.WaitGroup
+	for i, m := range members {
+		dialing.Go(func() { failures[i] = dialPeer(ctx, m) })
+	}
+	dialing.Wait()
+
+	for i, err := range failures {
+		if err != nil && members[i].Learner {
+			r.warn(err.Error() + "; it is not a voter, so the swap does not need it")
+		} else {
+			r.check(err)
 		}
 	}
+}
+
+// dialPeer checks that a member accepts a TCP connection within the time that the swap allows for a response.
+func dialPeer(ctx context.Context, m membership.Member) error {
+	peerURL, err := url.Parse(cmp.Or(m.PeerURLs...))
+	if err != nil {
+		return err
+	}
+	dialer := net.Dialer{Timeout: transport.QueryTimeout}
+	conn, err := dialer.DialContext(ctx, "tcp", peerURL.Host)
+	if err != nil {
+		return fmt.Errorf("could not connect to member %x (%s) at %s: %w; check that it is running and reachable, "+
+			"or run etcdctl member update or etcdctl member remove and save a new snapshot",
+			m.ID, cmp.Or(m.Name, "unstarted"), peerURL, err)
+	}
+	return conn.Close()
 }

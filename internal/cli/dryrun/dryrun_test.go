@@ -9,10 +9,12 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/x509"
+	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"io/fs"
 	"net"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -35,7 +37,9 @@ func must(t *testing.T, err error) {
 
 // pretendEtcd fills the current directory with the files of member a, which has 1.5 MiB of data. Like a running etcd,
 // it holds the lock on the database and listens on a client port. It returns the member's flags.
-func pretendEtcd(t *testing.T) string {
+//
+// peerURLs has the comma-separated URLs of members a, b and so on. The first three are voters, and c is unstarted.
+func pretendEtcd(t *testing.T, peerURLs ...string) string {
 	const database = "data/member/snap/db"
 	state := kv.NewClusterState()
 	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key", Value: make([]byte, 3<<19)}}}, nil)
@@ -52,10 +56,19 @@ func pretendEtcd(t *testing.T) string {
 	must(t, db.Update(func(tx *bbolt.Tx) error {
 		members, err := tx.CreateBucketIfNotExists([]byte("members"))
 		must(t, err)
-		must(t, members.Put([]byte("a"), []byte(`{"name":"a","peerURLs":["https://a:2380"]}`)))
-		must(t, members.Put([]byte("b"), []byte(`{"name":"b","peerURLs":["https://b:2380"]}`)))
-		must(t, members.Put([]byte("c"), []byte(`{"peerURLs":["https://c:2380"]}`)))
-		return tx.Bucket([]byte("meta")).Put([]byte("confState"), []byte(`{"voters":[10,11,12]}`))
+		conf := map[string][]int{}
+		for i, urls := range peerURLs {
+			id := 0xa + i
+			name := []string{"a", "b", "", "d"}[i]
+			role := []string{"voters", "voters", "voters", "learners"}[i]
+			member, err := json.Marshal(map[string]any{"name": name, "peerURLs": strings.Split(urls, ",")})
+			must(t, err)
+			must(t, members.Put(fmt.Appendf(nil, "%x", id), member))
+			conf[role] = append(conf[role], id)
+		}
+		confState, err := json.Marshal(conf)
+		must(t, err)
+		return tx.Bucket([]byte("meta")).Put([]byte("confState"), confState)
 	}))
 	content.Reset()
 	must(t, db.View(func(tx *bbolt.Tx) error {
@@ -65,23 +78,27 @@ func pretendEtcd(t *testing.T) string {
 	sum := sha256.Sum256(content.Bytes())
 	must(t, os.WriteFile("snapshot.db", append(content.Bytes(), sum[:]...), 0o600))
 
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	t.Cleanup(func() { must(t, port.Close()) })
 	writeCertificate(t, "a.pem", x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 	return "--name=a --data-dir=data --log-outputs=etcd.log --listen-peer-urls=https://0.0.0.0:2380 " +
-		"--listen-client-urls=http://" + port.Addr().String() + peerFiles("a.pem")
+		"--listen-client-urls=http://127.0.0.1:" + openPort(t) + peerFiles("a.pem")
+}
+
+// openPort returns a port on 127.0.0.1 that accepts connections until the test ends.
+func openPort(t *testing.T) string {
+	server := httptest.NewServer(nil)
+	t.Cleanup(server.Close)
+	return fmt.Sprint(server.Listener.Addr().(*net.TCPAddr).Port)
 }
 
 func peerFiles(name string) string {
 	return fmt.Sprintf(" --peer-cert-file=%s --peer-key-file=%[1]s --peer-trusted-ca-file=%[1]s ", name)
 }
 
-// writeCertificate writes a self-signed certificate for the host a, with its key.
+// writeCertificate writes a self-signed certificate for localhost, with its key.
 func writeCertificate(t *testing.T, name string, usages ...x509.ExtKeyUsage) {
 	public, private, err := ed25519.GenerateKey(nil)
 	must(t, err)
-	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), DNSNames: []string{"a"}, ExtKeyUsage: usages}
+	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), DNSNames: []string{"localhost"}, ExtKeyUsage: usages}
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	must(t, err)
 	key, err := x509.MarshalPKCS8PrivateKey(private)
@@ -104,10 +121,39 @@ func wantNoChanges(t *testing.T, f func()) {
 	}))
 }
 
+func TestPeers(t *testing.T) {
+	up := "https://localhost:" + openPort(t)
+	const down = "https://localhost:1"
+	for _, c := range []struct {
+		name     string
+		peerURLs []string
+		verdict  Verdict
+		want     string
+	}{
+		{"this member has moved", []string{down, up, up}, Refused, "member a (a) at " + down},
+		{"a voter is down", []string{up, down, up}, Refused, "member b (b) at " + down},
+		{"a voter is unstarted", []string{up, up, down}, Refused, "member c (unstarted) at " + down},
+		{"a learner is down", []string{up, up, up, down}, GoAhead, "member d (d) at " + down},
+		{"only the first URL works", []string{up, up + "," + down}, GoAhead, ""},
+		{"only the second URL works", []string{up, down + "," + up}, Refused, "member b (b) at " + down},
+		{"the only member has moved", []string{down}, GoAhead, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			flags := strings.Fields(pretendEtcd(t, c.peerURLs...))
+			memory := Memory{Limit: 1 << 30, Free: 1 << 30}
+			report := Run(t.Context(), "snapshot.db", flags, []string{"PONTOON_DISK_RESERVE=0"}, memory)
+			if report.Verdict != c.verdict || !strings.Contains(report.String(), c.want) {
+				t.Errorf("the report is\n%s\nwant the verdict %q and the text %q", report, c.verdict, c.want)
+			}
+		})
+	}
+}
+
 func TestRun(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("TMPDIR", ".")
-	flags := pretendEtcd(t)
+	flags := pretendEtcd(t, "https://localhost:"+openPort(t), "https://127.0.0.1:"+openPort(t))
 	writeCertificate(t, "server.pem", x509.ExtKeyUsageServerAuth)
 	must(t, os.CopyFS("shared", os.DirFS("data")))
 	must(t, os.Chmod("shared", 0o777))
@@ -119,7 +165,6 @@ func TestRun(t *testing.T) {
 		want                      string // a regular expression
 	}{
 		{verdict: GoAhead, want: "keys: 1.*needed: 2 MiB.*available: 410 MiB.*limit: 1024 MiB.*needed: 197 MiB"},
-		{verdict: GoAhead, want: "member c is unstarted"},
 		{variable: "ETCD_MAX_WALS=1", verdict: GoAhead, want: "--max-wals: one snapshot"},
 		{variable: "PONTOON_AUDIT_LOG=audit", verdict: GoAhead},
 		{variable: "PONTOON_BACKUP_DIR=no/backups", verdict: GoAhead, want: "backups would fail"},
@@ -132,7 +177,7 @@ func TestRun(t *testing.T) {
 		{flags: "--listen-metrics-urls=http://localhost:2380", verdict: Refused, want: "overlap"},
 		{flags: "--data-dir=none", verdict: Refused, want: "no data from etcd"},
 		{flags: "--data-dir=shared", verdict: Refused, want: "chmod 700"},
-		{flags: "--name=b", verdict: Refused, want: "valid for a server at b"},
+		{flags: "--name=b", verdict: Refused, want: "valid for a server at 127.0.0.1"},
 		{flags: "--listen-peer-urls=http://0.0.0.0:2380", verdict: Refused, want: "has the scheme"},
 		{flags: peerFiles("server.pem"), verdict: Refused, want: "clientAuth"},
 		{flags: peerFiles("none.pem"), verdict: Refused, want: "none.pem"},

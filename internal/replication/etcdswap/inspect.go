@@ -66,7 +66,7 @@ func (s *Source) CheckV2() error {
 
 // InspectSnapshot runs the checks from Open, Convert and CheckV2 that need neither the keys nor the end of the log.
 // path is an intact file from etcdctl snapshot save, which takes the place of the directory's database. The result is
-// etcd's member list without the roles. The error has one line for each problem.
+// etcd's member list, in which Learner is set for those known not to vote. The error has one line for each problem.
 func (d Dir) InspectSnapshot(path string, enableV2 bool) (members []membership.Member, err error) {
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout})
 	if err != nil {
@@ -80,27 +80,47 @@ func (d Dir) InspectSnapshot(path string, enableV2 bool) (members []membership.M
 			return errors.New("it has no member list; take the snapshot from etcd with etcdctl snapshot save")
 		}
 		members, err = listedMembers(tx)
-		return errors.Join(err, d.inspectMeta(meta, enableV2))
+		conf, metaErr := d.inspectMeta(meta, enableV2)
+		markNonVoters(members, conf)
+		return errors.Join(err, metaErr)
 	})
 	return members, errors.Join(err, checkAlarms(path))
 }
 
-// inspectMeta checks etcd's version and verifies that the voters are recorded.
-func (d Dir) inspectMeta(meta *bbolt.Bucket, enableV2 bool) error {
+// markNonVoters sets Learner for the members that are not voters in conf: learners, and removed members that etcd 3.5
+// still lists. If conf has members that are not listed, it describes the cluster before a restore (see configuration).
+// It is then ignored, because a restore creates only voters.
+func markNonVoters(members []membership.Member, conf roles) {
+	listed := 0
+	for _, m := range members {
+		if _, ok := conf[m.ID]; ok {
+			listed++
+		}
+	}
+	if len(conf) == 0 || listed < len(conf) {
+		return
+	}
+	for i, m := range members {
+		members[i].Learner = !conf[m.ID]
+	}
+}
+
+// inspectMeta checks etcd's version, and returns the recorded voters and learners.
+func (d Dir) inspectMeta(meta *bbolt.Bucket, enableV2 bool) (roles, error) {
 	s := &Source{}
 	if err := s.readVersion(meta); err != nil {
-		return err
+		return nil, err
 	}
 	if meta.Get(schema.MetaConfStateName) == nil { // after an upgrade from 3.4, only the log may record the voters
 		if err := s.readSnapshotRecord(d); err != nil {
-			return fmt.Errorf("could not read the log in %s: %w", d.path(logDir), err)
+			return nil, fmt.Errorf("could not read the log in %s: %w", d.path(logDir), err)
 		}
 	}
-	_, err := s.configuration(meta, nil)
+	conf, err := s.configuration(meta, nil)
 	if enableV2 {
 		err = errors.Join(err, s.CheckV2())
 	}
-	return err
+	return conf, err
 }
 
 func listedMembers(tx *bbolt.Tx) (members []membership.Member, err error) {

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"pontoon/internal/base/membership"
 )
 
 func TestInService(t *testing.T) {
@@ -18,6 +20,24 @@ func TestInService(t *testing.T) {
 		}
 		must(t, d.LockOut())
 		must(t, s.Close())
+	}
+}
+
+// The member list has a to d. It wrongly shows b as a learner.
+func TestInspectSnapshotFindsVoters(t *testing.T) {
+	for conf, want := range map[string]string{
+		`{"voters":[10,11],"learners":[12]}`: "[a b]",
+		`{"voters":[10,98,99]}`:              "[a b c d]", // from before a restore
+	} {
+		f := newEtcdFiles()
+		f.buckets["meta"]["confState"] = conf
+		d := f.write(t)
+		members, err := d.InspectSnapshot(d.path(database), false)
+		must(t, err)
+		table := membership.Table{Members: members}
+		if got := fmt.Sprintf("%x", table.Voters()); got != want {
+			t.Errorf("with %s, the voters are %s, want %s", conf, got, want)
+		}
 	}
 }
 
