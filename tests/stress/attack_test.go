@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -268,7 +269,10 @@ func ageStore(admin *harness.Process, etcd *clientv3.Client) {
 		}
 		admin.Want(http.StatusOK, http.MethodPost, "/v1/kv", lines.String())
 	}
-	admin.Want(http.StatusCreated, http.MethodPost, "/v1/leases", `{"ttl":"8000h"}`)
+	grant := &etcdserverpb.LeaseGrantRequest{ID: 1, TTL: 8000 * 3600} // intruders try this ID
+	if _, err := clientv3.RetryLeaseClient(etcd).LeaseGrant(admin.T.Context(), grant); err != nil {
+		admin.T.Fatal(err)
+	}
 	load(20_000, `{"key":"a/many/leased/%d","value":"","lease":"1"}`)
 	load(10_000, `{"key":"a/many/expiring/%d","value":"","ttl":"8000h"}`)
 	load(70_000, `{"key":"a/many/%d","value":"x"}`)

@@ -332,7 +332,6 @@ func put(w *fixture, revision int64, key string) {
 }
 
 func TestReadEtcd(t *testing.T) {
-	assigned := map[int64]bool{1: true} // lease IDs that clients may still use
 	for _, tt := range []struct {
 		name                string
 		fill                func(*fixture)
@@ -374,11 +373,6 @@ func TestReadEtcd(t *testing.T) {
 		if err := s.Check(); err != nil {
 			t.Errorf("%s: %v", tt.name, err)
 		}
-		id := s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Hour}}}, nil)[0].Lease.ID
-		if assigned[id] || id >= kv.SkipTo(0, time.Now()) {
-			t.Errorf("%s: the first lease has the ID %d", tt.name, id)
-		}
-		assigned[id] = true
 	}
 }
 

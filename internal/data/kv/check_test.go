@@ -15,7 +15,7 @@ func full(t testing.TB) *State {
 	apply(t, s, idempotent("gone", put("a", "1")))
 	apply(t, s, advanceClock(0, 0, 1))
 	apply(t, s, advanceClock(600_000, 0, 1))
-	apply(t, s, grant(time.Minute, 5), put("b", "2"), put("a", "3"), putLease("l", 1), del("b"),
+	apply(t, s, grant(time.Minute, 0), put("b", "2"), put("a", "3"), putLease("l", 1), del("b"),
 		putTTL("own", time.Hour, 6))
 	apply(t, s, idempotent("result", put("c", "4")))
 	apply(t, s, advanceClock(600_001, 7, 5))

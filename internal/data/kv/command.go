@@ -35,8 +35,8 @@ type Command struct {
 	// highest ID that must no longer be assigned, or 0.
 	Lease int64
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It gives the new revision its time,
-	// shows when a new lease expires (until the first clock advance), and determines how long restored tokens remain
-	// valid.
+	// shows when a new lease expires (until the first clock advance), and determines the IDs of new leases and how long
+	// restored tokens remain valid.
 	Wall    int64
 	Span    record.Span  // OpDeleteRange
 	Txn     *Txn         // OpTxn

@@ -18,6 +18,10 @@ const maxAdvanceKeys = 10_000
 // MinLeaseID is the lowest lease ID. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
 const MinLeaseID int64 = math.MinInt64
 
+// maxLeaseWall is the latest time, in Unix milliseconds, that lease IDs follow. It is in the year 2112. However wrong a
+// clock is, 2^52 more IDs are left that JavaScript can represent exactly.
+const maxLeaseWall = 1 << 52 / 1000
+
 // lease is a lease in the state.
 type lease struct {
 	id  int64
@@ -119,9 +123,13 @@ func (ls *leases) has(id int64) bool {
 }
 
 // grant creates a lease and returns its ID. If id is 0, it assigns a new one.
+//
+// Assigned IDs are higher than the command's time in microseconds, because clients may still renew the leases of an
+// earlier cluster at the same address. This applies to every grant, not only to the first one: both clusters may have
+// started from the same data, such as a snapshot of etcd or a copy of a data directory.
 func (ls *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
 	if id == 0 {
-		ls.lastID++
+		ls.lastID = max(ls.lastID, min(c.Wall, maxLeaseWall)*1000) + 1
 		for ls.has(ls.lastID) { // a client has chosen this ID
 			ls.lastID++
 		}

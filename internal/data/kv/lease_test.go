@@ -46,13 +46,14 @@ func wantLease(t *testing.T, s *State, want Lease) {
 
 // This test follows a lease from its grant to its end. The log indexes are 1, 2, 3 and so on.
 func TestLeaseLifecycle(t *testing.T) {
+	const id = 1_000_001
 	s := NewState()
 	r := apply(t, s, grant(5*time.Second, 1000))[0]
-	want := Lease{ID: 1, TTL: 5 * time.Second, Expires: 6000}
+	want := Lease{ID: id, TTL: 5 * time.Second, Expires: 6000}
 	if r.Revision != 0 || !reflect.DeepEqual(r.Lease, &want) {
 		t.Fatalf("granted %+v", r)
 	}
-	if r := apply(t, s, putLease("b", 1), putLease("a", 1))[0]; r.Entry.Lease != 1 || r.Entry.Expires != 6000 {
+	if r := apply(t, s, putLease("b", id), putLease("a", id))[0]; r.Entry.Lease != id || r.Entry.Expires != 6000 {
 		t.Errorf("put %+v", r.Entry)
 	}
 	want.Keys = 2
@@ -71,7 +72,7 @@ func TestLeaseLifecycle(t *testing.T) {
 		t.Errorf("entry %+v", e)
 	}
 
-	r = apply(t, s, Command{Op: OpKeepAlive, Lease: 1, Wall: 4000})[0] // index 5
+	r = apply(t, s, Command{Op: OpKeepAlive, Lease: id, Wall: 4000})[0] // index 5
 	want.Deadline, want.Expires = 0, 9000
 	if r.Revision != 2 || !reflect.DeepEqual(r.Lease, &want) {
 		t.Errorf("renewed %+v", r.Lease)
@@ -95,13 +96,49 @@ func TestLeaseLifecycle(t *testing.T) {
 		t.Errorf("%d leases, %d keys", s.Leases(), s.Len())
 	}
 	pending(t, s, false, 0)
-	for _, c := range []Command{{Op: OpKeepAlive, Lease: 1}, {Op: OpRevoke, Lease: 1}, putLease("a", 1)} {
+	for _, c := range []Command{{Op: OpKeepAlive, Lease: id}, {Op: OpRevoke, Lease: id}, putLease("a", id)} {
 		if r := apply(t, s, c)[0]; r.Refused != RefusedNoLease || r.Revision != 3 {
 			t.Errorf("%+v", r)
 		}
 	}
-	if r := apply(t, s, grant(time.Second, 0))[0]; r.Lease.ID != 2 {
+	if r := apply(t, s, grant(time.Second, 0))[0]; r.Lease.ID != id+1 {
 		t.Errorf("an ID was used again: %+v", r.Lease)
+	}
+}
+
+// Two clusters that start from the same data at different times assign different lease IDs.
+func TestRecreatedClusterAssignsNewLeaseIDs(t *testing.T) {
+	const wall = 1_790_000_000_000
+	used := NewClusterState()
+	apply(t, used, grant(time.Hour, 0))
+	origins := map[string]*State{"no data": NewClusterState(), "etcd": NewLoader(0).State(1), "a copy": used}
+	txn := Command{Op: OpTxn, Txn: &Txn{Then: []TxnOp{{Op: OpPut, Key: "k", TTL: time.Hour}}}}
+	for name, origin := range origins {
+		for _, c := range []Command{grant(time.Hour, 0), putTTL("k", time.Hour, 0), txn} {
+			earlier := origin.Clone()
+			c.Wall = wall
+			apply(t, earlier, c, c)
+
+			later := origin.Clone()
+			c.Wall++
+			apply(t, later, c)
+			if later.leases.lastID <= earlier.leases.lastID {
+				t.Errorf("from %s, op %d assigned ID %d, want one above %d", name, c.Op, later.leases.lastID, earlier.leases.lastID)
+			}
+		}
+	}
+}
+
+// Whatever the members' clocks show, lease IDs increase, and JavaScript can represent them exactly.
+func TestLeaseIDsWithWrongClocks(t *testing.T) {
+	s := NewState()
+	var previous int64
+	for _, wall := range []int64{0, 1_790_000_000_000, 5, 0, 1 << 50, maxMillis, maxMillis} {
+		id := apply(t, s, grant(time.Hour, wall))[0].Lease.ID
+		if id <= previous || id >= 1<<53 {
+			t.Errorf("a grant at time %d assigned ID %d, want one between %d and 2^53", wall, id, previous)
+		}
+		previous = id
 	}
 }
 
@@ -278,32 +315,32 @@ func TestAdvanceAtClockZero(t *testing.T) {
 func TestImplicitLease(t *testing.T) {
 	s := NewState()
 	r := apply(t, s, putTTL("a", time.Second, 10))[0]
-	if r.Entry.Lease != 1 || r.Entry.Expires != 1010 {
+	if r.Entry.Lease != 10_001 || r.Entry.Expires != 1010 {
 		t.Errorf("put %+v", r.Entry)
 	}
 	r = apply(t, s, putTTL("a", time.Minute, 10))[0]
-	if r.Entry.Lease != 2 || s.Leases() != 1 || r.Entry.Version != 2 {
+	if r.Entry.Lease != 10_002 || s.Leases() != 1 || r.Entry.Version != 2 {
 		t.Errorf("put with another TTL: %+v, %d leases", r.Entry, s.Leases())
 	}
-	apply(t, s, putLease("b", 2)) // other keys can be attached to an implicit lease
-	wantLease(t, s, Lease{ID: 2, TTL: time.Minute, Expires: 60_010, Keys: 2})
+	apply(t, s, putLease("b", 10_002)) // other keys can be attached to an implicit lease
+	wantLease(t, s, Lease{ID: 10_002, TTL: time.Minute, Expires: 60_010, Keys: 2})
 	if e := apply(t, s, put("a", ""))[0].Entry; e.Lease != 0 || e.Expires != 0 || s.Leases() != 1 {
 		t.Errorf("put without a lease: %+v", e)
 	}
-	if e := apply(t, s, putLease("b", 2))[0].Entry; e.Lease != 2 || s.Leases() != 1 {
+	if e := apply(t, s, putLease("b", 10_002))[0].Entry; e.Lease != 10_002 || s.Leases() != 1 {
 		t.Errorf("put with the same lease: %+v, %d leases", e, s.Leases())
 	}
 	if r := apply(t, s, del("b"))[0]; r.Entry.Expires != 60_010 || s.Leases() != 0 {
 		t.Errorf("deleted %+v, %d leases", r, s.Leases())
 	}
 	// A granted lease must remain without keys.
-	apply(t, s, grant(time.Second, 0), putLease("c", 3), del("c"))
+	apply(t, s, grant(time.Second, 0), putLease("c", 10_003), del("c"))
 	if s.Leases() != 1 {
 		t.Error("a granted lease ended with its last key")
 	}
 	// Every way to delete the key must end its implicit lease.
 	apply(t, s, putTTL("d", time.Second, 0), Command{Op: OpDeleteRange, Span: record.Prefix("d")})
-	apply(t, s, putTTL("e", time.Second, 0), Command{Op: OpRevoke, Lease: 5})
+	apply(t, s, putTTL("e", time.Second, 0), Command{Op: OpRevoke, Lease: 10_005})
 	if s.Leases() != 1 || s.Len() != 1 {
 		t.Errorf("%d leases, %d keys", s.Leases(), s.Len())
 	}

@@ -101,14 +101,9 @@ func (l *Loader) finishRevision() {
 }
 
 // State returns the state at a revision, which is at least that of the last change.
-//
-// Clients may still use the IDs of leases that have ended, which the other store no longer knows. All members must load
-// the same state, so new IDs cannot start at the current time, as they do after a restore. Instead, the hash of the
-// data selects one of about 2^50 starting points, all of which are lower than the results of SkipTo.
 func (l *Loader) State(revision int64) *State {
 	l.finishRevision()
 	s := l.state
 	s.revision = revision
-	s.leases.lastID = 1<<32 + int64(s.Hash()>>14)
 	return s
 }

@@ -320,7 +320,7 @@ func (m *model) commit(before map[string]record.Entry) {
 }
 
 func (m *model) grant(ttl time.Duration, wall int64, own bool) int64 {
-	m.lastLease++
+	m.lastLease = max(m.lastLease, min(wall, maxLeaseWall)*1000) + 1
 	if _, taken := m.leases[m.lastLease]; taken {
 		return m.grant(ttl, wall, own)
 	}

@@ -96,7 +96,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	if _, err := get(ctx, "later", past); !errors.Is(err, errs.KeyNotFound) {
 		t.Errorf("key that was created later: %v", err)
 	}
-	apply(kv.Command{Op: kv.OpGrant, TTL: time.Hour, Wall: 1})
+	apply(kv.Command{Op: kv.OpGrant, Lease: 1, TTL: time.Hour, Wall: 1})
 	leased := apply(kv.Command{Op: kv.OpPut, Key: "l", Lease: 1})
 	put("l", "")
 	if e, _, err := r.Get(ctx, "l", leased); err != nil || e.Lease != 1 || e.Expires == 0 {

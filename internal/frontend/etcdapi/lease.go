@@ -33,7 +33,7 @@ const (
 
 // LeaseGrant creates a lease, with the client's ID if it specifies one. Otherwise, the ID is random, as in etcd, so that
 // it differs from those that clients choose, which are often small. It is also lower than the IDs that the HTTP API
-// assigns after a restore (see kv.SkipTo).
+// assigns, which follow the time in microseconds.
 func (s *Server) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	if r.TTL > maxTTL {
 		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge

@@ -30,7 +30,8 @@ func TestExport(t *testing.T) {
 	const (
 		a  = `{"key":"a","value":"2","create_revision":1,"mod_revision":4,"version":2}` + "\n"
 		b2 = `{"key_b64":"Yv8=","value_b64":"/g==","create_revision":2,"mod_revision":2,"version":1}` + "\n"
-		c  = `{"key":"c","value":"","create_revision":3,"mod_revision":3,"version":1,"lease":"1","expires":"2030-03-17T17:47:40Z","ttl":"1m0s"}` +
+		c  = `{"key":"c","value":"","create_revision":3,"mod_revision":3,"version":1,"lease":"1900000000000001",` +
+			`"expires":"2030-03-17T17:47:40Z","ttl":"1m0s"}` +
 			"\n"
 	)
 	for _, row := range []struct{ query, want string }{
@@ -72,7 +73,8 @@ func TestExportWithoutEndedLeases(t *testing.T) {
 	b.AdvanceClock(10 * time.Second)
 	got := ask(t, h, "GET", "/v1/kv?revision=2", "", acceptNDJSON)
 	const want = `{"key":"a","value":"1","create_revision":1,"mod_revision":1,"version":1}` + "\n" +
-		`{"key":"b","value":"2","create_revision":2,"mod_revision":2,"version":1,"lease":"2","expires":"2026-01-02T04:04:06Z","ttl":"1h0m0s"}` +
+		`{"key":"b","value":"2","create_revision":2,"mod_revision":2,"version":1,"lease":"1900000000000002",` +
+		`"expires":"2026-01-02T04:04:06Z","ttl":"1h0m0s"}` +
 		"\n" +
 		`{"end":true,"items":2,"revision":2}` + "\n"
 	if got.Status != 200 || got.Body != want {

@@ -110,7 +110,7 @@ func TestImport(t *testing.T) {
 		},
 		{
 			"ttl", "", `{"key":"c","value":"x","ttl":"30s"}`, `{"put":1,"deleted":0,"skipped":0,"revision":3}`,
-			`"a"="old" "b"="old" "c"="x"/2`,
+			`"a"="old" "b"="old" "c"="x"/9000000000000001`,
 		},
 		{
 			"lease", "", `{"key":"c","value":"x","lease":"1"}`, `{"put":1,"deleted":0,"skipped":0,"revision":3}`,
@@ -133,9 +133,10 @@ func TestImport(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			h, b := newReferenceAPI(t, testLimits())
-			b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1},
+			b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute},
 				kv.Command{Op: kv.OpPut, Key: "a", Value: []byte("old")},
 				kv.Command{Op: kv.OpPut, Key: "b", Value: []byte("old")})
+			b.fixLeaseIDs()
 			// The media type is ignored, because curl -d sends that of forms.
 			a := ask(t, h, "POST", "/v1/kv"+row.query, row.body, "Content-Type: application/x-www-form-urlencoded")
 			if row.want == "" {
@@ -426,7 +427,7 @@ func TestImportFailureBeforeBadLine(t *testing.T) {
 func TestImportLeases(t *testing.T) {
 	const body = `{"key":"a","value":"x","lease":"1"}` + "\n" + `{"key":"b","value":"x","lease":"7"}`
 	h, b := newReferenceAPI(t, testLimits())
-	b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})
+	b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute})
 	for target, line := range map[string]int{"/v1/kv": 1, "/v1/kv?atomic": 0} {
 		p := problemOf(t, askJSON(t, h, "POST", target, body, 404, nil))
 		if p.Code != api.CodeLeaseNotFound || p.Line != line || p.Outcome != api.OutcomeNotApplied || contents(b) != "" {

@@ -29,7 +29,7 @@ func FuzzImport(f *testing.F) {
 	f.Add([]byte(`{"key":"a","value":"1","expires":"2016-01-02T03:04:05Z"}`), byte(5))
 	f.Fuzz(func(t *testing.T, body []byte, how byte) {
 		h, b := newReferenceAPI(t, testLimits())
-		b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})
+		b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute})
 		headers := []string{"Accept: application/json"}
 		if how&4 != 0 {
 			headers = append(headers, "Idempotency-Key: one")

@@ -310,7 +310,7 @@ func TestEntryJSONRoundTrip(t *testing.T) {
 	}
 	want := time.UnixMilli(1 + 60_000)
 	if e.Key != "k\xff" || string(e.Value) != "\x00<&>\u2028" || e.CreateRevision != 1 || e.ModRevision != 1 ||
-		e.Version != 1 || e.Lease != 1 || !e.Expires.Equal(want) {
+		e.Version != 1 || e.Lease != 1001 || !e.Expires.Equal(want) {
 		t.Errorf("%+v of %s", e, a.Body)
 	}
 }

@@ -116,3 +116,6 @@ func (b *referenceBackend) Subscribe(f watch.Filter, initial bool) (*watch.Watch
 	}
 	return b.Store.Subscribe(f, initial)
 }
+
+// fixLeaseIDs skips the lease IDs that depend on the time, so that the next one is 9000000000000001.
+func (b *referenceBackend) fixLeaseIDs() { b.do(kv.Command{Op: kv.OpBumpRevision, Lease: 9e15}) }

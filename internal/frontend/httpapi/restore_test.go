@@ -26,10 +26,8 @@ func backup(t *testing.T) string {
 	h, ref := newReferenceAPI(t, testLimits())
 	wall := time.Now().UnixMilli()
 	ref.Wall = wall
-	for range 6 {
-		ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Second})
-	}
-	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: wall}, kv.Command{Op: kv.OpBumpRevision, Revision: 80},
+	ref.do(kv.Command{Op: kv.OpGrant, Lease: 7, TTL: time.Minute, Wall: wall},
+		kv.Command{Op: kv.OpBumpRevision, Revision: 80},
 		kv.Command{Op: kv.OpPut, Key: "b", Lease: 7}, kv.Command{Op: kv.OpPut, Key: "a", Lease: 7, Value: []byte("1")},
 		kv.Command{Op: kv.OpPut, Key: "c", TTL: time.Hour, Wall: wall}, kv.Command{Op: kv.OpPut, Key: "d"},
 		kv.Command{Op: kv.OpBumpRevision, Revision: 90})

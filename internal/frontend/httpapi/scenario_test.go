@@ -27,7 +27,8 @@ import (
 //	... more                              continues the previous line
 //
 // The outcome of an error must be not_applied, unless "unknown" follows its code. In bodies, \n is a line break, and
-// \xff is a byte. In the files in testdata/scenarios, "=== name" starts a scenario with an empty store.
+// \xff is a byte. In the files in testdata/scenarios, "=== name" starts a scenario with an empty store,
+// whose first lease gets the ID 9000000000000001.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/scenarios/*.txt")
 	if err != nil || len(files) == 0 {
@@ -46,6 +47,7 @@ func TestScenarios(t *testing.T) {
 			name, scenario, _ := strings.Cut(section, "\n")
 			t.Run(filepath.Base(file)+"/"+name, func(t *testing.T) {
 				_, b, addr := serveReference(t)
+				b.fixLeaseIDs()
 				runScenario(t, addr, b, scenario)
 			})
 		}
