@@ -60,8 +60,8 @@ func (s survey) historyAdvice() string {
 func (s survey) findSmallDisks() {
 	for i, m := range s {
 		if sizes := m.status.Sizes; sizes.VolumeLimitBytes > 0 && sizes.DataBytes > sizes.VolumeLimitBytes {
-			s[i].advice = append(s[i].advice, fmt.Sprintf("the volume is too small for more than %d MiB of data, "+
-				"so writes may stop: enlarge it", sizes.VolumeLimitBytes>>20))
+			s[i].advice = append(s[i].advice, "the volume is too small for the data and --disk-reserve, "+
+				"so writes may stop: enlarge it")
 		}
 		if b := m.status.Backups; b != nil && b.Shortened {
 			s[i].advice = append(s[i].advice, "backups were deleted or skipped for lack of disk space: "+

@@ -262,7 +262,7 @@ func TestStatusAdvice(t *testing.T) {
 	s[3].status.Backups = &api.BackupStatus{Shortened: true}
 	s[1].status.History.ShortenedBy = api.DiskLow
 	const want = "Advice:  member 3: --heartbeat is 2s, but 1s on member 1: set the same value\n" +
-		"Advice:  member 4: the volume is too small for more than 8 MiB of data, so writes may stop: enlarge it\n" +
+		"Advice:  member 4: the volume is too small for the data and --disk-reserve, so writes may stop: enlarge it\n" +
 		"Advice:  member 4: backups were deleted or skipped for lack of disk space: " +
 		"free some space, or set --backup-dir to another disk\n" +
 		"Advice:  the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes\n" +

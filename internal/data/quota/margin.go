@@ -9,7 +9,7 @@ import (
 )
 
 // InMargin reports whether to accept a command even though Check returned err: the data has reached its limit for the
-// memory or the volumes, but the command creates no key and keeps the data within kv.UpdateMargin of that limit. There
+// memory or the volumes, but the command creates no key and keeps the data within a margin above that limit. There
 // is no margin for disk or heap shortages. growth is kv.State.Growth.
 func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
 	if !errors.Is(err, errs.MemoryLow) && !errors.Is(err, errs.VolumeTooSmall) {
@@ -23,13 +23,12 @@ func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv
 	}
 
 	more := growth(c)
-	size := m.Data() + more.Bytes - kv.UpdateMargin
-	if more.Keys > 0 || exceeds(size, m.MaxData()) {
+	size := m.Data() + more.Bytes
+	if more.Keys > 0 || exceeds(size-kv.UpdateMargin, m.MaxData()) {
 		return false
 	}
 
-	// The data can be far above the volumes' limit, for example after a move to smaller ones. The reserve still
-	// protects the disk then, so there is no reason to reject an update that adds nothing.
-	addsNothing := more.Bytes <= 0 && c.IdempotencyKey == nil
-	return addsNothing || !exceeds(size, m.maxOnVolumes.Load())
+	// Snapshots may use the reserve, so both of them have room for half of it. The data can be even further above the
+	// limit, for example after a move to smaller volumes, but that is no reason to reject an update that adds nothing.
+	return more.Bytes <= 0 || !exceeds(size-m.DiskReserve/2, m.maxOnVolumes.Load())
 }

@@ -36,26 +36,23 @@ func TestInMargin(t *testing.T) {
 }
 
 func TestMarginOfVolumes(t *testing.T) {
-	const limit, maxData = 100 << 20, 300 << 20
-	withKey := &kv.Command{Op: kv.OpPut, IdempotencyKey: &kv.IdempotencyKey{Key: "once"}}
+	const limit, margin, maxData = 100 << 20, 64 << 20, 300 << 20
 	for name, tt := range map[string]struct {
-		command *kv.Command
-		growth  kv.Usage
-		data    int64
-		want    bool
+		growth kv.Usage
+		data   int64
+		want   bool
 	}{
-		"a new key":                       {put, kv.Usage{Keys: 1}, limit + 1, false},
-		"a larger value":                  {withKey, kv.Usage{Bytes: 1}, limit + 1, true},
-		"a larger value above the margin": {put, kv.Usage{Bytes: 1}, limit + kv.UpdateMargin, false},
-		"the same size above the margin":  {put, kv.Usage{}, 2 * limit, true},
-		"a stored result":                 {withKey, kv.Usage{}, 2 * limit, false},
-		"above the memory limit":          {put, kv.Usage{}, 2 * maxData, false},
+		"a new key":                       {kv.Usage{Keys: 1}, limit + 1, false},
+		"a larger value":                  {kv.Usage{Bytes: 1}, limit + margin - 1, true},
+		"a larger value above the margin": {kv.Usage{Bytes: 1}, limit + margin, false},
+		"the same size above the margin":  {kv.Usage{}, 2 * limit, true},
+		"above the memory limit":          {kv.Usage{}, 2 * maxData, false},
 	} {
-		m := Monitor{DiskReserve: 100}
+		m := Monitor{DiskReserve: 2 * margin}
 		m.SetMaxData(maxData)
 		m.SetCluster(Cluster{Voters: space.Voters{{StateLimits: space.StateLimits{Volume: limit}}}})
 		m.SetData(tt.data)
-		got := m.InMargin(m.Check(tt.command), tt.command, func(*kv.Command) kv.Usage { return tt.growth })
+		got := m.InMargin(m.Check(put), put, func(*kv.Command) kv.Usage { return tt.growth })
 		if got != tt.want {
 			t.Errorf("%s: InMargin is %v, want %v", name, got, tt.want)
 		}

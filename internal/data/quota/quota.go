@@ -228,6 +228,16 @@ func (m *Monitor) maxStateInMemory(voters space.Voters, current int64) int64 {
 	return min(max(forAll, current), withoutMinority)
 }
 
+// maxRecentHistory returns space.Memory.MaxRecentHistory, unless this member is in a minority that cannot hold the data.
+func (m *Monitor) maxRecentHistory() int64 {
+	data := m.Data()
+	exceedsOwnMemory := exceeds(data, m.MaxData()) && exceeds(data, m.Memory.MaxData())
+	if exceedsOwnMemory && data <= m.cluster.Load().Voters.MaxDataWithoutMinority(data) {
+		return space.Unlimited
+	}
+	return m.Memory.MaxRecentHistory()
+}
+
 // Data returns the memory used by the data.
 func (m *Monitor) Data() int64 { return m.data.Load() }
 

@@ -106,7 +106,7 @@ func (r *Retention) tooLarge(now time.Time, h history.History) int64 {
 	return max(
 		excess(old, 0),
 		excess(h.Oldest()-1, space.MinHistory), // a compaction does not apply to the watches of the HTTP API
-		excess(h.Revision(), r.Monitor.Memory.MaxRecentHistory()),
+		excess(h.Revision(), r.Monitor.maxRecentHistory()),
 	)
 }
 

@@ -273,6 +273,7 @@ func TestMistypedLimitKeepsHistory(t *testing.T) {
 	c := newTestCluster(64 << 20)
 	first := c.put()
 	c.write(20, 20)
+	c.monitor.Memory = space.Memory(space.MemoryFor(1 << 20)) // it is the leader's own limit
 	c.monitor.SetMaxData(1 << 20)
 	c.monitor.SetCluster(Cluster{Voters: space.Voters{{MaxData: 1 << 20}, {MaxData: 64 << 20}, {MaxData: 64 << 20}}})
 	c.pass(time.Minute)
