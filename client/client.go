@@ -26,7 +26,8 @@ import (
 type Options struct {
 	// Endpoints are the client ports of members, as HOST:PORT or as URLs. For members that run with
 	// etcd's flags, they can also be etcd's client URLs. The client starts with the first one and
-	// switches to the next when one fails. The default is [DefaultEndpoints].
+	// switches to the next when one fails. A single endpoint is enough if it is a load balancer, or
+	// a name with the addresses of all members. The default is [DefaultEndpoints].
 	Endpoints []string
 
 	// SecretFile is the file with the cluster's secret. The client then trusts the members'
@@ -58,14 +59,21 @@ type Client struct {
 	credentials atomic.Pointer[credentials]
 }
 
-// credentials are the content of the files in Options, and the transport that uses them. They are
+// credentials are the content of the files in Options, and the transports that use them. They are
 // immutable.
 type credentials struct {
 	secrets   []secret.Secret
 	ca        []byte
 	cert, key []byte
 	token     string
-	transport http.RoundTripper
+	transport transport
+	uploads   transport // for streamed bodies
+}
+
+// transport is an *http.Transport, except in tests.
+type transport interface {
+	http.RoundTripper
+	CloseIdleConnections()
 }
 
 // DefaultEndpoints returns the addresses of a single member on this machine, and of the demo's members.
@@ -196,17 +204,11 @@ func (c *Client) readFiles() error {
 	if err != nil {
 		return err
 	}
-	next.transport = &http.Transport{
-		TLSClientConfig:     config,
-		ForceAttemptHTTP2:   true,
-		DisableCompression:  true,
-		MaxIdleConnsPerHost: 64,
-		IdleConnTimeout:     time.Minute,
-	}
+	next.transport, next.uploads = newTransports(config)
 
 	swapped := c.credentials.CompareAndSwap(old, next)
 	if swapped && old != nil {
-		old.transport.(*http.Transport).CloseIdleConnections()
+		old.transport.CloseIdleConnections()
 	}
 	return nil
 }

@@ -57,6 +57,8 @@ func (f *fake) RoundTrip(req *http.Request) (*http.Response, error) {
 	return f.members[req.URL.Host](req)
 }
 
+func (*fake) CloseIdleConnections() {}
+
 func (f *fake) asked() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -77,7 +79,7 @@ func newFake(t *testing.T, answers ...member) (*Client, *fake) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.credentials.Store(&credentials{transport: f})
+	c.credentials.Store(&credentials{transport: f, uploads: f})
 	return c, f
 }
 

@@ -247,6 +247,10 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 		}
 	}
 
+	if connected.Load() && context.Cause(ctx) == errNoResponse {
+		creds.transport.CloseIdleConnections() // they may lead to the same member, and each would use up an attempt
+	}
+
 	broken, is := errors.AsType[connectionError](err)
 	if !is {
 		return err
@@ -335,20 +339,25 @@ func (c *Client) roundTrip(
 
 	stop := func() { timer.Stop() }
 	start := func(d time.Duration) func() { return func() { timer.Reset(d) } }
+	transport := creds.transport
 	if r.stream != nil {
+		transport = creds.uploads
 		req.Body = io.NopCloser(&timedBody{r.stream, stop, start(timeout)})
 	} else if len(r.body) > 0 {
 		req.Body = io.NopCloser(&timedBody{bytes.NewReader(r.body), stop, start(timeout)})
 		req.ContentLength = int64(len(r.body))
 	}
 
-	resp, err := creds.transport.RoundTrip(req)
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return transportError(endpoint, err)
 	}
 	defer resp.Body.Close()
 	timer.Stop()
 	body := &timedBody{resp.Body, start(cmp.Or(r.idleTimeout, maxAttemptTimeout)), stop}
+	if resp.StatusCode == http.StatusServiceUnavailable && resp.Close {
+		transport.CloseIdleConnections() // the member wants its clients to reconnect
+	}
 	if resp.StatusCode/100 != 2 {
 		return readError(resp, body)
 	}

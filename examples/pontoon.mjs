@@ -27,15 +27,31 @@ const TTL = 10_000 // milliseconds until a lock or a registration expires if its
 const HELD = 0.9 * TTL // how long a lock is safe to use after a request; the cluster's clock may be slightly faster
 const RETRY_STATUSES = [429, 500, 502, 503, 504]
 
+const agentOptions = { ca, keepAlive: true, autoSelectFamily: true } // autoSelectFamily tries all addresses of a name
+const httpAgent = new http.Agent(agentOptions)
+const httpsAgent = new https.Agent(agentOptions)
+
+// closeIdleConnections makes the next request use a new connection, which a load balancer can send to another member.
+function closeIdleConnections(agent) {
+  for (const socket of Object.values(agent.freeSockets).flat()) socket.destroy()
+}
+
+// backOff pauses for longer after each round of the members, so that an outage causes no flood of connections.
+function backOff(failures) {
+  const rounds = Math.floor(failures / members.length)
+  return sleep(Math.min(100 + 300 * rounds, 1000) * (0.5 + Math.random() / 2))
+}
+
 // send sends a request to the first member, and returns the response. If the member fails, send moves it to the end of
 // the list. The timeout applies to each pause. (fetch has no such timeout, and no option for the CA certificate.)
 async function send(method, path, { headers, body, signal, timeout = 2000 } = {}) {
   const member = members[0]
+  const agent = member.startsWith("https:") ? httpsAgent : httpAgent
   if (PONTOON_TOKEN) headers = { ...headers, Authorization: `Bearer ${PONTOON_TOKEN}` }
   try {
     return await new Promise((resolve, reject) => {
       const protocol = member.startsWith("https:") ? https : http
-      const request = protocol.request(member + path, { method, headers, ca, signal, timeout })
+      const request = protocol.request(member + path, { method, headers, agent, signal, timeout })
       request.on("timeout", () => request.destroy(new Error("no response")))
       request.on("error", reject)
       request.on("response", response => {
@@ -46,6 +62,7 @@ async function send(method, path, { headers, body, signal, timeout = 2000 } = {}
     })
   } catch (error) {
     if (member === members[0]) members.push(members.shift())
+    closeIdleConnections(agent)
     throw new Error(`${method} ${member}${path}: ${error.message}`)
   }
 }
@@ -64,7 +81,8 @@ class Rejected extends Error {
 async function call(method, path, { accept = [], headers, ...options } = {}) {
   const safeToRepeat = method === "GET" || path.startsWith("/v1/leases/")
   if (!safeToRepeat) headers = { ...headers, "Idempotency-Key": randomUUID() }
-  for (const start = performance.now(); ; await sleep(100)) {
+  const start = performance.now()
+  for (let failures = 0; ; await backOff(failures++)) {
     try {
       const response = await send(method, path, { headers, ...options })
       const body = await read(response), status = response.statusCode
@@ -120,7 +138,7 @@ async function* linesOf(response) {
 export async function* watch(prefix) {
   const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`
   let attempts = 0 // attempts since a member last responded
-  for (let last; ; await sleep(100)) { // last is the revision after which to resume
+  for (let last; ; await backOff(attempts)) { // last is the revision after which to resume
     if (attempts === members.length) console.error("could not reach any member; retrying")
     attempts++
     const member = members[0]
@@ -219,7 +237,8 @@ export async function lock(name, work) {
     const timeout = Math.min(2000, Math.ceil(deadline - now))
     const status = await send("PUT", lease, { timeout }).then(r => r.resume().statusCode, () => 0)
     if (status) deadline = status === 200 ? now + HELD : 0
-    timer = setTimeout(renew, status === 200 ? TTL / 3 : 100)
+    const left = Math.max(0, deadline - performance.now())
+    timer = setTimeout(renew, status === 200 ? TTL / 3 : Math.min(300, left))
   }
   timer = setTimeout(renew, Math.max(0, sent + TTL / 3 - performance.now())) // retries may have used up this time
   try {

@@ -14,8 +14,10 @@ PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN
 import collections
 import contextlib
 import http.client
+import itertools
 import json
 import os
+import random
 import signal
 import ssl
 import subprocess
@@ -66,6 +68,12 @@ def send(method, path, body=None, timeout=2, **headers):
     raise ConnectionError(f"{method} {path}: {MEMBERS[-1]}: {failure}")
 
 
+def back_off(failures):
+    """Pauses for longer after each round of the members, so that an outage causes no flood of connections."""
+    rounds = failures // len(MEMBERS)
+    time.sleep(min(0.1 + 0.3 * rounds, 1) * random.uniform(0.5, 1))
+
+
 def call(method, path, body=None, accept=(), **headers):
     """Retries a request until a member responds. Returns status, headers and body.
 
@@ -74,7 +82,7 @@ def call(method, path, body=None, accept=(), **headers):
     deadline = time.monotonic() + TTL
     if method != "GET" and not path.startswith("/v1/leases/"):  # renewals and releases are safe to repeat
         headers["Idempotency_Key"] = uuid.uuid4().hex
-    while True:
+    for failures in itertools.count():
         try:
             with send(method, path, body, **headers) as response:
                 body = response.read()
@@ -84,7 +92,7 @@ def call(method, path, body=None, accept=(), **headers):
         except NO_RESPONSE:
             if time.monotonic() > deadline:
                 raise
-            time.sleep(0.1)
+            back_off(failures)
 
 
 def path_of(key):
@@ -153,7 +161,7 @@ def watch(prefix):
                     yield change
         if MEMBERS[0] == member:  # it ended the watch or is not responding
             MEMBERS.rotate(-1)
-        time.sleep(0.1)
+        back_off(attempts)
 
 
 @contextlib.contextmanager
@@ -242,7 +250,7 @@ class Lease:
                     self.deadline = sent + 0.9 * TTL if response.status == 200 else 0
                 pause = TTL / 3
             except NO_RESPONSE:
-                pause = 0.1
+                pause = 0.3
 
     def __enter__(self):
         threading.Thread(target=self.keep_alive, daemon=True).start()

@@ -34,6 +34,11 @@ fail() {
 # retryable STATUS: succeeds if a retry, possibly on another member, may succeed.
 retryable() { [[ $1 =~ ^(429|500|502|503|504)$ ]]; }
 
+# back_off FAILURES: pauses for longer once all members have failed, so that an outage causes no flood of connections.
+back_off() {
+  if (($1 < ${#MEMBERS[@]})); then sleep 0.1; else sleep 0.7; fi
+}
+
 # call CURL_ARGUMENTS... PATH: retries a request until a member responds. It sets STATUS, ETAG and LEASE, and writes the
 # file $BODY. A write takes effect only once, because all attempts have the same Idempotency-Key.
 call() {
@@ -47,7 +52,7 @@ call() {
       read -r STATUS ETAG LEASE <<<"$response"
       retryable "$STATUS" || return 0
     fi
-    sleep 0.1
+    back_off "$i"
   done
   fail "no member is responding"
 }
@@ -124,7 +129,7 @@ watch() {
         last= # it is too late to resume
       fi
     fi
-    sleep 0.1
+    back_off "$attempts"
   done
 }
 

@@ -19,6 +19,7 @@ import (
 // the lock to read it.
 type Conn struct {
 	SlotConn
+	accepted   time.Time
 	calls      atomic.Int32 // requests in progress; negative once it was closed to make room for a new connection
 	busy       atomic.Int32 // requests in progress, except health checks
 	used       atomic.Int64 // when the last request ended, or the connection was accepted
@@ -84,6 +85,11 @@ func TLSState(ctx context.Context) *tls.ConnectionState {
 // UseHTTP2 records that the connection carries HTTP/2 from now on. It then counts as idle except between calls of Begin
 // and End, and its caller has to limit the memory for headers.
 func (c *Conn) UseHTTP2() { c.http2.Store(true) }
+
+// MayReconnect reports whether an unavailable member should ask the client for a new connection, which a load balancer
+// can send to another member. That is not the case in the connection's first second, because all members may be
+// unavailable, and each retry would then cost a TLS handshake. c may be nil.
+func (c *Conn) MayReconnect() bool { return c != nil && time.Since(c.accepted) >= time.Second }
 
 // AddBusy changes the number of requests in progress other than health checks, and returns the new number.
 func (c *Conn) AddBusy(n int32) int32 { return c.busy.Add(n) }

@@ -8,6 +8,10 @@ import (
 // HTTP2Preface starts each HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
+// GoAway is a frame that tells a client to use a new connection for further requests, and lets those that it has sent
+// finish: GOAWAY with the highest stream ID and no error (RFC 9113, section 6.8).
+const GoAway = "\x00\x00\x08\x07\x00\x00\x00\x00\x00" + "\x7f\xff\xff\xff" + "\x00\x00\x00\x00"
+
 // Frame describes an HTTP/2 frame (RFC 9113, section 4.1).
 type Frame struct {
 	Kind, Flags byte
@@ -20,6 +24,7 @@ const (
 	FrameData         = 0
 	FrameHeaders      = 1
 	FrameReset        = 3
+	FrameGoAway       = 7
 	FrameWindow       = 8
 	FrameContinuation = 9 // the next part of a header
 )
@@ -40,6 +45,9 @@ type Frames struct {
 	Skip int    // bytes to skip until the next frame
 	head []byte // the part of the next frame that has arrived
 }
+
+// AtBoundary reports whether the next byte begins a frame.
+func (f *Frames) AtBoundary() bool { return f.Skip == 0 && len(f.head) == 0 }
 
 // Scan takes the next bytes of the connection. It calls found for each frame as soon as the frame's head is complete,
 // which is before its payload arrives. The exception is a FrameWindow, for which Scan waits for the payload.

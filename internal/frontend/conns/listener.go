@@ -202,12 +202,13 @@ type openConns struct {
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 	c := &Conn{
 		SlotConn:   SlotConn{Conn: conn},
+		accepted:   time.Now(),
 		headers:    &o.headers,
 		bodies:     &o.bodies,
 		writing:    make(chan struct{}, 1),
 		bodiesRead: make(chan struct{}, 1),
 	}
-	c.used.Store(time.Now().UnixNano())
+	c.used.Store(c.accepted.UnixNano())
 	c.Release = func() {
 		c.releaseHeader()
 		c.releaseBodies(math.MaxInt64 / 2) // all of them; the count becomes so negative that later data reserves nothing

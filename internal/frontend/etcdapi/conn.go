@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -43,7 +44,12 @@ type rpcConn struct {
 	client  *conns.Conn          // the underlying connection
 	in, out conns.Frames
 	opening uint32 // the stream of the last header that gRPC has read; only the reading goroutine uses it
-	mu      struct {
+
+	mustReconnect atomic.Bool // see askToReconnect
+	lastSent      conns.Frame // only the writing goroutine uses this field and the next
+	sentGoAway    bool
+
+	mu struct {
 		sync.Mutex
 		closed bool
 
@@ -145,6 +151,9 @@ func (r throttledReader) Read(p []byte) (int, error) {
 }
 
 func (c *rpcConn) Write(p []byte) (int, error) {
+	if err := c.sendGoAway(); err != nil {
+		return 0, err
+	}
 	n, err := c.Conn.Write(p)
 	c.out.Scan(p[:n], c.sent)
 	c.s.calls.sent.Add(float64(n))
@@ -184,8 +193,11 @@ func (c *rpcConn) received(f conns.Frame) {
 	}
 }
 
-// sent subtracts a call if a frame to the client ends it.
+// sent records a frame to the client, and subtracts a call if the frame ends it.
 func (c *rpcConn) sent(f conns.Frame) {
+	c.lastSent = f
+	c.sentGoAway = c.sentGoAway || f.Kind == conns.FrameGoAway
+
 	isTrailer := f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0
 	if f.Kind != conns.FrameReset && !isTrailer {
 		return

@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"slices"
 	"time"
@@ -15,6 +16,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/frontend/conns"
 )
 
 // This file tells etcd's clients that this member is unavailable (frontend.Store.Unavailable). The gRPC code
@@ -65,6 +67,34 @@ func (j *jsonStream) abortIfUnavailable() {
 		_ = j.control.Flush()       // an error means that the client has left
 		panic(http.ErrAbortHandler) // panic: net/http closes the connection
 	}
+}
+
+// askToReconnect makes the gRPC client of a failed call open a new connection, if this member is unavailable. A client
+// behind a load balancer has no other way to reach another member.
+func (s *Server) askToReconnect(ctx context.Context) {
+	c := connOf(ctx)
+	if c == nil || !c.client.MayReconnect() {
+		return
+	}
+	if _, why := s.node.Unavailable(); why != nil {
+		c.mustReconnect.Store(true)
+	}
+}
+
+// sendGoAway inserts a GOAWAY between gRPC's frames after askToReconnect. gRPC itself can send it only on all
+// connections at once. Closing the connection instead would leave the outcome of the client's other calls unknown.
+func (c *rpcConn) sendGoAway() error {
+	if !c.mustReconnect.Load() || c.sentGoAway {
+		return nil
+	}
+	wasHeader := c.lastSent.Kind == conns.FrameHeaders || c.lastSent.Kind == conns.FrameContinuation
+	headerContinues := wasHeader && c.lastSent.Flags&conns.EndHeaders == 0
+	if headerContinues || !c.out.AtBoundary() {
+		return nil
+	}
+	c.sentGoAway = true
+	_, err := io.WriteString(c.Conn, conns.GoAway)
+	return err
 }
 
 // untilUnavailable returns a context that ends when this member becomes unavailable, with the reason as its cause.

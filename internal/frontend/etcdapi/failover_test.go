@@ -1,9 +1,11 @@
 package etcdapi
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -13,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
@@ -55,6 +58,28 @@ func TestClientFailsOver(t *testing.T) {
 		if fmt.Sprint(versions) != "[1 2 3]" {
 			t.Errorf("%v: the watch returned the versions %v", why, versions)
 		}
+	}
+}
+
+// A client behind a load balancer gets to another member, because the unavailable one makes it reconnect.
+func TestClientWithOneAddressFailsOver(t *testing.T) {
+	t.Parallel()
+	bad, good := serve(t), serve(t)
+	balance := func(ctx context.Context, _ string) (net.Conn, error) {
+		target := bad
+		if bad.Trouble.Load() != nil {
+			target = good
+		}
+		return new(net.Dialer).DialContext(ctx, "tcp", strings.TrimPrefix(target.url, "http://"))
+	}
+	c := bad.dial(t, clientv3.Config{DialOptions: []grpc.DialOption{grpc.WithContextDialer(balance)}})
+	if _, err := c.Put(t.Context(), "k", "v"); err != nil {
+		t.Fatal(err)
+	}
+
+	bad.Trouble.Store(errs.Outdated)
+	if _, err := c.Put(t.Context(), "k", "v"); err != nil {
+		t.Errorf("a put returned %v, want it to succeed on the other member", err)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/conns"
 )
 
 // statusClientClosed is used only in metrics: the client left before the response.
@@ -82,6 +83,9 @@ func (c *Call) writeProblem(p *api.Error, failure *httpError) {
 		h["WWW-Authenticate"] = []string{"Bearer"} // spelled as in its standard
 	case http.StatusMethodNotAllowed:
 		h["Allow"] = []string{failure.allow}
+	}
+	if p.Status == http.StatusServiceUnavailable && conns.Of(c.r.Context()).MayReconnect() {
+		h.Set("Connection", "close") // with HTTP/2, net/http sends GOAWAY instead
 	}
 	switch p.Code {
 	case api.CodeNoLeader, api.CodeCommitTimeout, api.CodeTransferRefused, api.CodeTransferTimeout:

@@ -25,8 +25,8 @@ type Netns struct {
 // OwnNetns is the file of the calling thread's network namespace.
 const OwnNetns = "/proc/thread-self/ns/net"
 
-// newNetns creates an empty namespace, or skips the test if this user cannot.
-func newNetns(t *testing.T) Netns {
+// NewNetns creates an empty namespace, or skips the test if this user cannot.
+func NewNetns(t *testing.T) Netns {
 	t.Helper()
 	var f *os.File
 	var openErr error
@@ -91,7 +91,7 @@ func PeerAddr(id int) string { return fmt.Sprintf("10.1.0.%d", id) }
 func NewNetCluster(t *testing.T, n int, flags ...string) *NetCluster {
 	t.Helper()
 	Need(t, "ip")
-	return NewNetClusterAt(newNetns(t), n, append(flags, "--insecure")...)
+	return NewNetClusterAt(NewNetns(t), n, append(flags, "--insecure")...)
 }
 
 // NewNetClusterAt is like NewNetCluster, with an existing namespace as the hub, and without --insecure.
@@ -102,7 +102,7 @@ func NewNetClusterAt(hub Netns, n int, flags ...string) *NetCluster {
 		link add clients up type bridge
 		addr add 10.2.0.254/24 dev clients`)
 	for _, m := range s.Members[:n] {
-		ns := newNetns(s.T)
+		ns := NewNetns(s.T)
 		s.Namespaces = append(s.Namespaces, ns)
 		for i, bridge := range []string{"peers", "clients"} {
 			// The command refers to the other namespace by its descriptor in this process.
