@@ -87,6 +87,11 @@ func TestOpenAPIReferences(t *testing.T) {
 		}
 	}
 	walk(parsed)
+	for _, requirement := range parsed.(map[string]any)["security"].([]any) {
+		for name := range requirement.(map[string]any) {
+			used["#/components/securitySchemes/"+name] = true
+		}
+	}
 	defined := map[string]bool{}
 	for kind, all := range parsed.(map[string]any)["components"].(map[string]any) {
 		for name := range all.(map[string]any) {
@@ -604,6 +609,18 @@ func TestOpenAPIExamples(t *testing.T) {
 	}
 	if examples < 100 {
 		t.Errorf("only %d examples", examples)
+	}
+}
+
+// TestOpenAPIForGenerators checks that the document avoids constructs that break generated clients.
+func TestOpenAPIForGenerators(t *testing.T) {
+	for construct, advice := range map[string]string{
+		`"*/*":`:     "a concrete media type, because generators omit the call otherwise",
+		`"default":`: "the default in the description, because clients send it even with options that exclude it",
+	} {
+		if bytes.Contains(api.OpenAPI, []byte(construct)) {
+			t.Errorf("api/openapi.json contains %s; want %s", construct, advice)
+		}
 	}
 }
 
