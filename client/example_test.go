@@ -5,30 +5,23 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"pontoon/api"
 	"pontoon/client"
 )
 
-var (
-	ctx  = context.Background()
-	c, _ = client.New(client.Options{Endpoints: client.Members})
-)
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		log.Fatal(err)
-	}
-	return v
-}
-
+// Set PONTOON_ENDPOINTS to the addresses of the members, such as 10.0.0.1:9121,10.0.0.2:9121.
 func Example() {
-	c, err := client.New(client.Options{Endpoints: client.Members}) // such as 10.0.0.1:9121, 10.0.0.2:9121
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	revision, err := c.Put(ctx, "app/color", []byte("blue"), nil)
 	if err != nil {
 		log.Fatal(err)
@@ -48,25 +41,60 @@ func Example() {
 
 // Increment a counter that several programs change concurrently.
 func ExampleClient_Update() {
-	must(c.Put(ctx, "counter", []byte("41"), nil))
-	_, err := c.Update(ctx, "counter", func(value []byte) ([]byte, error) {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = c.Put(ctx, "counter", []byte("41"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = c.Update(ctx, "counter", func(value []byte) ([]byte, error) {
 		n, err := strconv.Atoi(string(value))
 		return []byte(strconv.Itoa(n + 1)), err
 	})
-	fmt.Println(err, string(must(c.Get(ctx, "counter", nil)).Value))
-	// Output: <nil> 42
+	if err != nil {
+		log.Fatal(err)
+	}
+	entry, err := c.Get(ctx, "counter", nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(string(entry.Value))
+	// Output: 42
 }
 
 func ExampleClient_Txn() {
-	must(c.Put(ctx, "accounts/anna", []byte("10"), nil))
-	must(c.Delete(ctx, "accounts/bert", nil))
-	result := must(c.Txn(ctx, client.Txn{
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = c.Put(ctx, "accounts/anna", []byte("10"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = c.Delete(ctx, "accounts/bert", nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	result, err := c.Txn(ctx, client.Txn{
 		If:   []client.Cond{{Key: "accounts/anna", Value: []byte("10")}, {Key: "accounts/bert", Absent: true}},
 		Then: []client.Op{{Put: "accounts/anna", Value: []byte("3")}, {Put: "accounts/bert", Value: []byte("7")}},
 		Else: []client.Op{{Get: &client.Range{Prefix: "accounts/"}}},
-	}))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
 	fmt.Println(result.Succeeded)
-	for _, e := range must(c.List(ctx, client.Range{Prefix: "accounts/"}, nil)).Items {
+	list, err := c.List(ctx, client.Range{Prefix: "accounts/"}, nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, e := range list.Items {
 		fmt.Println(e.Key, string(e.Value))
 	}
 	// Output:
@@ -77,7 +105,16 @@ func ExampleClient_Txn() {
 
 // Keep a configuration up to date.
 func ExampleClient_Watch() {
-	must(c.Put(ctx, "config/port", []byte("8080"), nil))
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = c.Put(ctx, "config/port", []byte("8080"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
 	config := map[string]string{}
 	for change, err := range c.Watch(ctx, client.Range{Prefix: "config/"}, &client.WatchOptions{Initial: true}) {
 		if err != nil {
@@ -97,7 +134,10 @@ func ExampleClient_Watch() {
 		if config["config/port"] == "9090" {
 			break
 		}
-		must(c.Put(ctx, "config/port", []byte("9090"), nil))
+		_, err = c.Put(ctx, "config/port", []byte("9090"), nil)
+		if err != nil {
+			log.Fatal(err)
+		}
 	}
 	// Output:
 	// map[config/port:8080]
@@ -106,6 +146,12 @@ func ExampleClient_Watch() {
 
 // Create one report at a time, even if machines fail.
 func ExampleClient_Lock() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	lock, err := c.Lock(ctx, "locks/report", &client.LockOptions{Value: []byte("host-1")})
 	if err != nil {
 		log.Fatal(err)
@@ -124,9 +170,19 @@ func ExampleClient_Lock() {
 }
 
 func ExampleClient_Elect() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	o := client.LockOptions{Value: []byte("host-1")}
-	err := c.Elect(ctx, "leaders/mail", &o, func(ctx context.Context, _ *client.Lock) error {
-		fmt.Println(string(must(c.Get(ctx, "leaders/mail", nil)).Value), "leads")
+	err = c.Elect(ctx, "leaders/mail", &o, func(ctx context.Context, _ *client.Lock) error {
+		entry, err := c.Get(ctx, "leaders/mail", nil)
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(string(entry.Value), "leads")
 		return nil // resigns
 	})
 	fmt.Println(err)
@@ -136,6 +192,12 @@ func ExampleClient_Elect() {
 }
 
 func ExampleClient_Register() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	life, stop := context.WithCancel(ctx)
 	defer stop()
 	ended := make(chan error)
@@ -160,6 +222,12 @@ func ExampleClient_Register() {
 }
 
 func ExampleClient_Do() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	var lease api.Lease
 	if err := c.Do(ctx, "POST", "/v1/leases", map[string]string{"ttl": "1m"}, &lease); err != nil {
 		log.Fatal(err)

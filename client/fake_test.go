@@ -17,18 +17,13 @@ import (
 	"pontoon/api"
 )
 
-// TestMain skips the examples unless there is a cluster for them. TestClientExamples starts one
-// and runs them.
+// TestMain skips the examples, which would write to the cluster in PONTOON_ENDPOINTS. TestClientExamples runs them with
+// its own cluster.
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if len(Members) == 0 {
-		_ = flag.Set("test.skip", "^Example") // this flag exists, so there is no error
-	}
+	_ = flag.Set("test.skip", "^Example") // this flag exists, so there is no error
 	os.Exit(m.Run())
 }
-
-// Members are the endpoints for the examples.
-var Members = strings.Fields(os.Getenv("PONTOON_TEST_MEMBERS"))
 
 // member simulates the responses of one member, in a synctest bubble.
 type member func(req *http.Request) (*http.Response, error)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"os"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -35,6 +37,12 @@ func follow(ctx context.Context, c *client.Client, use func(addresses []string))
 }
 
 func Example_discovery() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	life, stop := context.WithCancel(ctx)
 	ended := make(chan error)
 	go func() { ended <- register(life, c) }()
@@ -64,8 +72,18 @@ func sendMail(ctx context.Context, c *client.Client) error {
 }
 
 func Example_election() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	fmt.Println(sendMail(ctx, c))
-	fmt.Println(string(must(c.Get(ctx, "mail/sent", nil)).Value))
+	entry, err := c.Get(ctx, "mail/sent", nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(string(entry.Value))
 	// Output:
 	// <nil>
 	// 7
@@ -89,13 +107,25 @@ func reload(ctx context.Context, c *client.Client, apply func(map[string]string)
 }
 
 func Example_configuration() {
-	must(c.Put(ctx, "config/port", []byte("8080"), nil))
-	err := reload(ctx, c, func(config map[string]string) error {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = c.Put(ctx, "config/port", []byte("8080"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	err = reload(ctx, c, func(config map[string]string) error {
 		fmt.Println(config["port"])
 		if config["port"] == "9090" {
 			return context.Canceled
 		}
-		must(c.Put(ctx, "config/port", []byte("9090"), nil))
+		_, err = c.Put(ctx, "config/port", []byte("9090"), nil)
+		if err != nil {
+			log.Fatal(err)
+		}
 		return nil
 	})
 	fmt.Println(err)
@@ -128,8 +158,17 @@ func followFlags(ctx context.Context, c *client.Client) error {
 }
 
 func Example_flags() {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
 	fmt.Println(isOn("new-checkout"))
-	must(c.Put(ctx, "flags/new-checkout", []byte("on"), nil))
+	_, err = c.Put(ctx, "flags/new-checkout", []byte("on"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
 	life, stop := context.WithCancel(ctx)
 	ended := make(chan error)
 	go func() { ended <- followFlags(life, c) }()
@@ -180,10 +219,25 @@ func work(ctx context.Context, c *client.Client, do func(context.Context, api.En
 }
 
 func Example_queue() {
-	must(c.Txn(ctx, client.Txn{Then: []client.Op{{Delete: &client.Range{Prefix: "queue/"}}}}))
-	must(c.Put(ctx, "queue/1", []byte("to anna"), nil))
-	must(c.Put(ctx, "queue/2", []byte("to bert"), nil))
-	err := work(ctx, c, func(_ context.Context, job api.Entry) error {
+	ctx := context.Background()
+	c, err := client.New(client.Options{Endpoints: strings.Split(os.Getenv("PONTOON_ENDPOINTS"), ",")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = c.Txn(ctx, client.Txn{Then: []client.Op{{Delete: &client.Range{Prefix: "queue/"}}}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = c.Put(ctx, "queue/1", []byte("to anna"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = c.Put(ctx, "queue/2", []byte("to bert"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	err = work(ctx, c, func(_ context.Context, job api.Entry) error {
 		fmt.Println(string(job.Value))
 		if job.Key == "queue/2" {
 			return errors.New("enough for today")

@@ -454,14 +454,18 @@ func TestGoExample(t *testing.T) {
 	poll.Until(t, "the output of get and watch", func() bool { return shell.Stdout() == want })
 }
 
-// The examples of package client work, even though a member is down.
+// The examples of package client work, even though a member is down. Each file is compiled on its own, like a copy.
 func TestClientExamples(t *testing.T) {
 	t.Parallel()
 	_, endpoints := clusterWithMemberDown(t)
-	cmd := exec.Command("go", "test", "-count=1", "-timeout=60s", "-v", "-run", "^Example", "pontoon/client")
-	cmd.Env = append(os.Environ(), "PONTOON_TEST_MEMBERS="+strings.Join(endpoints, " "))
-	out, err := cmd.CombinedOutput()
-	if n := strings.Count(string(out), "--- PASS: Example"); err != nil || n < 8 {
-		t.Errorf("%d examples, %v\n%s", n, err, out)
+	for _, file := range []string{"../../client/example_test.go", "../../client/recipes_test.go"} {
+		cmd := exec.Command("go", "test", "-count=1", "-timeout=60s", "-v", file)
+		cmd.Env = append(os.Environ(), "PONTOON_ENDPOINTS="+strings.Join(endpoints, ","))
+		out, err := cmd.CombinedOutput()
+		passed := strings.Count(string(out), "--- PASS: Example")
+		want := strings.Count(harness.ReadFile(t, file), "\nfunc Example")
+		if err != nil || passed != want {
+			t.Errorf("%s: %d examples passed, want %d: %v\n%s", file, passed, want, err, out)
+		}
 	}
 }
