@@ -70,11 +70,11 @@ func newProxy(t *testing.T, network *harness.NetCluster, name string, members []
 }
 
 // A proxy does not change what clients see. Keys are unchanged, and 2,000 watches deliver changes immediately.
+//
+// This test and TestProxyFailover do not run in parallel, because handshakes time out on an overloaded machine.
 func TestProxies(t *testing.T) {
-	t.Parallel()
 	for name := range proxies {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			s := harness.NewCluster(t, 3)
 			file := s.NewSecret()
 			root, ca := s.RootToken(file), s.Output("ca", "--secret-file", file)
@@ -132,7 +132,6 @@ func openWatches(t *testing.T, p *harness.Process, n int) []*bufio.Scanner {
 
 // From the moment that the leader fails, all requests that can be repeated still succeed.
 func TestProxyFailover(t *testing.T) {
-	t.Parallel()
 	faults := map[string]func(s *harness.NetCluster, id int){
 		"killed":  func(s *harness.NetCluster, id int) { s.Kill(id) },
 		"frozen":  func(s *harness.NetCluster, id int) { s.Procs[id].Signal(syscall.SIGSTOP) },
@@ -144,7 +143,6 @@ func TestProxyFailover(t *testing.T) {
 	for name := range proxies {
 		for fault, inject := range faults {
 			t.Run(name+"/"+fault, func(t *testing.T) {
-				t.Parallel()
 				s := harness.NewNetCluster(t, 3)
 				s.Flags = slices.DeleteFunc(s.Flags, func(flag string) bool { return flag == "--insecure" })
 				file := s.NewSecret()
