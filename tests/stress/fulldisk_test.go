@@ -19,6 +19,12 @@ func randomMegabyte() string {
 	return string(value)
 }
 
+// syncAndFill is like fill, but also takes the space of files that have just been deleted.
+func (s *smallDiskCluster) syncAndFill(id int, left int64) {
+	s.disks.Run("sync", "-f", s.DataDir(id))
+	s.fill(id, left)
+}
+
 // writeUntilRejected adds large keys until a write fails, and returns the error as text.
 func writeUntilRejected(p *harness.Process, prefix string) string {
 	for {
@@ -51,8 +57,7 @@ func TestStartOnFullDisk(t *testing.T) {
 				} else {
 					s.Procs[1].Stop() // this deletes the preallocated segment, so the start has less to free
 				}
-				s.disks.Run("sync", "-f", s.DataDir(1)) // so that the space of deleted files counts as free
-				s.fill(1, 0)
+				s.syncAndFill(1, 0)
 				s.Start(1)
 				s.Procs[1].Get("my-key", "hello")
 			}
@@ -70,10 +75,10 @@ func TestStartOnFullDisk(t *testing.T) {
 // A member that has started without room for its next segment exits when it needs that segment, instead of hanging.
 func TestLogEndsOnFullDisk(t *testing.T) {
 	t.Parallel()
-	s := newSmallDiskCluster(t, 1, "--disk-reserve", "0")
+	s := newSmallDiskCluster(t, 1, "--disk-reserve", "0", "--backup-dir", "off", "--snapshot-bytes", "1GiB")
 	s.Start(1)
 	s.Procs[1].Stop()
-	s.fill(1, 0)
+	s.syncAndFill(1, 32<<20) // the last write to a segment exceeds its preallocated size
 	s.Start(1)
 
 	p := s.Procs[1]
