@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"runtime"
 	"sync"
 	"syscall"
 	"time"
@@ -20,7 +19,6 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/config"
-	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kvjson"
 )
 
@@ -63,60 +61,6 @@ func (c *call) checkServesLeases(ctx context.Context) error {
 // adds no time, because the lock may also have been deleted.
 func terminateGrace(ttl time.Duration) time.Duration { return min(ttl, defaultTTL) * 8 / 100 }
 
-// run runs the command after --. It forwards signals to the command, and does not limit how long it takes to exit.
-func (c *call) run(in io.Reader, env ...string) error {
-	return c.runWhile(context.WithoutCancel(c.Context()), terminateGrace(defaultTTL), in, env...)
-}
-
-// runWhile is like run, but terminates the command when held ends, and kills it after the grace period.
-func (c *call) runWhile(held context.Context, grace time.Duration, in io.Reader, env ...string) error {
-	cmd := exec.CommandContext(held, c.argv[0], c.argv[1:]...)
-	cmd.Stdin = in
-	cmd.Stdout = c.OutOrStdout()
-	cmd.Stderr = c.ErrOrStderr()
-	cmd.Env = append(os.Environ(), env...)
-
-	// In a process group of its own, the processes that the command starts can be terminated with it. On a terminal,
-	// it has to stay in the foreground group, which can read from the terminal and receives Ctrl-C.
-	group := !logging.Terminal(os.Stdin)
-	cmd.SysProcAttr = &syscall.SysProcAttr{}
-	if group {
-		ownGroup(cmd.SysProcAttr)
-	}
-	killWithParent(cmd.SysProcAttr)
-	runtime.LockOSThread() // killWithParent takes effect when this thread ends, not the process
-	defer runtime.UnlockOSThread()
-
-	signal := func(s syscall.Signal) error {
-		if group {
-			return signalGroup(cmd.Process.Pid, s)
-		}
-		return cmd.Process.Signal(s)
-	}
-	cmd.Cancel = func() error { return signal(syscall.SIGTERM) }
-	cmd.WaitDelay = grace
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-
-	stop := context.AfterFunc(c.Context(), func() {
-		s := syscall.SIGTERM
-		if by, is := errors.AsType[Stopped](context.Cause(c.Context())); is {
-			s = by.By.(syscall.Signal)
-		}
-		if s != syscall.SIGINT || group { // otherwise the terminal has sent it SIGINT
-			_ = signal(s) // it fails if the command has ended
-		}
-	})
-	defer stop()
-
-	err := cmd.Wait()
-	if held.Err() != nil {
-		_ = signal(syscall.SIGKILL) // to processes that the command has left behind
-	}
-	return err
-}
-
 // sameExitCode converts the error of a command that has failed, so that this process ends with the same exit code.
 func sameExitCode(err error) error {
 	ended, is := errors.AsType[*exec.ExitError](err)
@@ -150,8 +94,23 @@ Locks taken with etcdctl are independent, unless NAME ends with a slash: pontoon
 etcdctl lock report exclude each other.
 
 The environment variable PONTOON_FENCE of the command is a fencing token that increases with each
-holder: a system that rejects lower tokens is safe from previous holders. If the lock is lost, the
-command is terminated (SIGTERM, then SIGKILL). A lock survives an outage of up to half its --ttl.
+holder: a system that rejects lower tokens is safe from previous holders.
+
+The job is the command with its child processes. If the lock is lost, the job is terminated (SIGTERM,
+then SIGKILL). A lock survives an outage of up to half its --ttl. Do not delete the key to stop a
+holder: its job keeps running beside the next holder for up to a third of the TTL.
+
+SIGINT and SIGTERM are passed on to the job. A second one kills the job, and leaves the lock to expire.
+SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on only to the command. After any of these signals, or
+if the command is killed, the lock is held until the whole job has ended. Otherwise, it is released
+when the command exits, even if child processes are still running.
+
+Limits:
+  - If pontoon gets SIGKILL, child processes keep running. Except on Linux, so does the command.
+  - Except on Linux, the job is the command's process group; on a terminal or Windows, only the command.
+  - Processes of other users, as under sudo, may not receive signals.
+  - On a terminal, SIGINT is assumed to come from Ctrl-C. With kill, use SIGTERM.
+  - After "helper & exec pontoon lock", new processes that the helper orphans count as part of the job.
 
 If the cluster is unavailable at the start, keep trying. With --wait, fail after --timeout instead.
 
@@ -251,7 +210,10 @@ func (c *call) holder(name string) string {
 
 // runLocked runs the command after -- while the lock is held, and then releases the lock.
 func (c *call) runLocked(lock *client.Lock, ttl time.Duration) error {
-	err := c.runWhile(lock.Context(), terminateGrace(ttl), c.InOrStdin(), fmt.Sprint("PONTOON_FENCE=", lock.Fence))
+	j := c.newJob(c.InOrStdin(), fmt.Sprint("PONTOON_FENCE=", lock.Fence))
+	j.held = lock.Context()
+	j.grace = terminateGrace(ttl)
+	err := j.supervise()
 	if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
 		if e, is := errors.AsType[*client.Error](lost); is {
 			lost = e // omit the failed request from the message
@@ -277,7 +239,11 @@ func registerCommand() *cobra.Command {
 running. If the key is deleted, write it again. While the cluster is unavailable or full, keep trying.
 
 The registration ends if another client writes a different value, or if the credentials are rejected.
-This causes a warning, but never stops CMD. The exit code is that of CMD.`,
+This causes a warning, but never stops CMD. The exit code is that of CMD.
+
+SIGINT and SIGTERM end the registration, and are passed on to CMD and its child processes; a second one
+kills them. SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on only to CMD, so that a supervisor can
+reload it. The limits in pontoon lock --help apply.`,
 		Example: "  pontoon register services/web/a 10.0.0.4:8080 -- ./web --port 8080",
 	}
 	config.DurationVar(c.Flags(), &ttl, "ttl", defaultTTL, "how long the key remains if this process is killed")
@@ -296,7 +262,7 @@ This causes a warning, but never stops CMD. The exit code is that of CMD.`,
 				c.warn("stopped registering %s, but %s keeps running: %v", oneLine(c.args[0]), c.argv[0], explain(err, nil))
 			}
 		})
-		err := c.run(c.InOrStdin())
+		err := c.newJob(c.InOrStdin()).supervise()
 		end()
 		registering.Wait()
 		return sameExitCode(err)

@@ -2,8 +2,27 @@
 
 package cli
 
-import "syscall"
+import (
+	"os"
+	"syscall"
+)
 
 // killWithParent does nothing, because only Linux supports it. If this process is killed, the command keeps running
 // without its lock.
 func killWithParent(*syscall.SysProcAttr) {}
+
+// processTree is always empty, because adopting orphans is implemented only for Linux.
+type processTree struct {
+	childExited chan os.Signal
+	callerGroup int
+}
+
+func (*processTree) adopt() error { return nil }
+
+func (*processTree) empty() bool { return true }
+
+func (*processTree) signal(syscall.Signal, func(pid, group int) bool) {}
+
+func (*processTree) reapExcept(int) {}
+
+func (*processTree) reapAll() {}

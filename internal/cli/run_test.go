@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"context"
 	"fmt"
+	"iter"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -52,11 +54,50 @@ func TestWatchCommandFails(t *testing.T) {
 	if err := c.handleChange(api.Change{Events: make([]api.Event, 2)}); err != nil {
 		t.Error(err)
 	}
-	if err := c.listHandler()(api.List{}); err != nil {
-		t.Error(err)
+	if strings.Count(stderr.String(), "exit status 3; still watching\n") != 2 {
+		t.Errorf("want two warnings, got %q", stderr.String())
 	}
-	if strings.Count(stderr.String(), "exit status 3; still watching\n") != 3 {
-		t.Errorf("want three warnings, got %q", stderr.String())
+}
+
+// watch --list repeats a failed command after a growing pause. A change ends the pause, and a success resets it.
+func TestWatchListRepeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 204*time.Second)
+		defer cancel()
+		c := &call{Command: &cobra.Command{}, argv: []string{"grep", "-q", "good"}}
+		c.SetContext(ctx)
+		c.SetErr(&strings.Builder{})
+
+		value := "bad"
+		changes := make(chan string)
+		time.AfterFunc(40*time.Second, func() { changes <- "bad" })
+		time.AfterFunc(100*time.Second, func() { changes <- "good" })
+		time.AfterFunc(200*time.Second, func() { changes <- "bad" })
+		began := time.Now()
+		var starts []float64
+		err := c.watchList(func(ctx context.Context) iter.Seq2[api.List, error] {
+			starts = append(starts, time.Since(began).Seconds())
+			return func(yield func(api.List, error) bool) {
+				for yield(api.List{Items: []api.Entry{{Key: "k", Value: []byte(value)}}}, ctx.Err()) {
+					select {
+					case value = <-changes:
+					case <-ctx.Done():
+					}
+				}
+			}
+		})
+		const want = "[0 1 3 7 15 31 61 91 201 203]"
+		if err != nil || fmt.Sprint(starts) != want {
+			t.Errorf("the watch started at seconds %v and returned %v, want %s and no error", starts, err, want)
+		}
+	})
+}
+
+func TestPutUnderRefusesLockKey(t *testing.T) {
+	t.Setenv("PONTOON_FENCE", "1")
+	code, _, stderr := runCommand(t, "put", "--endpoints=127.0.0.1:1", "--timeout=1s", "--under", "l", "l", "value")
+	if code != 2 || !strings.Contains(stderr, "use another key") {
+		t.Errorf("put --under l l: exit code %d, %q; want 2 and the advice to use another key", code, stderr)
 	}
 }
 

@@ -5,8 +5,10 @@ import (
 	"syscall"
 )
 
+var forwardedSignals []syscall.Signal
+
 func ownGroup(*syscall.SysProcAttr) {}
 
-// signalGroup fails, because Windows has no signals. If the lock of a command is lost, exec.Cmd kills the command after
+// signalGroup fails, because Windows has no signals. If the lock of a command is lost, job.kill kills the command after
 // terminateGrace.
 func signalGroup(int, syscall.Signal) error { return errors.ErrUnsupported }

@@ -25,8 +25,24 @@ func (s Stopped) Error() string { return "stopped by a signal: " + s.By.String()
 // to the process and to its group, and Ctrl-C is sent by the terminal and by goreman.
 const signalDebounce = 500 * time.Millisecond
 
+// These channels keep a job from outliving this process after a second signal. Like signals, they are process-wide.
+var (
+	jobSlot    = make(chan struct{}, 1) // a semaphore that is held while a job is running, or the process is exiting
+	forcedExit = make(chan func())      // asks the running job to kill its processes, and then to call the function
+)
+
+// exitAfterJob calls exit after the running job, if any, has been killed.
+func exitAfterJob(exit func()) {
+	select {
+	case forcedExit <- exit:
+	case jobSlot <- struct{}{}:
+		exit()
+		<-jobSlot
+	}
+}
+
 // SignalContext returns a context that ends at the first signal, so that the process stops gracefully. A second signal
-// calls exit. SignalContext handles SIGINT, SIGTERM and any signals passed as more.
+// kills any running job and calls exit. SignalContext handles SIGINT, SIGTERM and any signals passed as more.
 func SignalContext(exit func(code int), more ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
@@ -36,7 +52,7 @@ func SignalContext(exit func(code int), more ...os.Signal) context.Context {
 		cancel(first)
 		for s := range signals {
 			if time.Since(first.At) > signalDebounce {
-				exit(128 + int(s.(syscall.Signal))) // the convention of shells
+				exitAfterJob(func() { exit(128 + int(s.(syscall.Signal))) }) // the convention of shells
 			}
 		}
 	}()

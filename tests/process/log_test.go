@@ -71,18 +71,24 @@ func TestProcessLogReaderRestarts(t *testing.T) {
 func TestProcessTerminalCloses(t *testing.T) {
 	t.Parallel()
 	s := harness.NewCluster(t, 1)
-	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
-	if err != nil {
-		t.Skipf("needs a new terminal: %v", err)
-	}
-	defer terminal.Close()
-	number, err := unix.IoctlGetInt(int(terminal.Fd()), unix.TIOCGPTN)
-	harness.Must(t, errors.Join(err, unix.IoctlSetPointerInt(int(terminal.Fd()), unix.TIOCSPTLCK, 0)))
+	_, device := newTerminal(t)
 	received := make(chan os.Signal, 1)
 	signal.Notify(received, syscall.SIGHUP) // otherwise the member would inherit that nohup ignores the signal
 	defer signal.Stop(received)
-	p := s.SpawnInShell(1, fmt.Sprint(`exec "$@" 2>/dev/pts/`, number))
+	p := s.SpawnInShell(1, `exec "$@" 2>`+device)
 	p.WaitReady()
 	p.Signal(syscall.SIGHUP) // as the kernel does when a terminal is closed
 	p.WantExit(0)
+}
+
+// newTerminal opens a pseudo-terminal. It returns the side for typing, and the path of the side that programs use.
+func newTerminal(t *testing.T) (keyboard *os.File, device string) {
+	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
+	if err != nil {
+		t.Skipf("needs a new terminal: %v", err)
+	}
+	t.Cleanup(func() { keyboard.Close() })
+	number, err := unix.IoctlGetInt(int(keyboard.Fd()), unix.TIOCGPTN)
+	harness.Must(t, errors.Join(err, unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0)))
+	return keyboard, fmt.Sprint("/dev/pts/", number)
 }

@@ -1,0 +1,204 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
+	"syscall"
+	"time"
+
+	"pontoon/internal/base/logging"
+)
+
+const (
+	// jobPollInterval is the time between checks for processes that a command has left behind.
+	jobPollInterval = 100 * time.Millisecond
+	// killTimeout limits the wait after SIGKILL. A process may belong to another user, or be blocked in the kernel.
+	killTimeout = 2 * time.Second
+)
+
+// job is the command after --, with its child processes. One goroutine owns it.
+//
+// There are two ways to reach the child processes, and a job uses those that are available. A process group works on
+// every Unix, but processes can leave it, as timeout(1) does. On a terminal, the job has no group of its own: it has to
+// stay in the caller's, which can read from the terminal and receives Ctrl-C. The process tree is complete, but is
+// available only on Linux.
+type job struct {
+	call     *call
+	cmd      *exec.Cmd
+	terminal bool
+	group    int // the ID of the job's own process group, or 0 if it has none
+	tree     processTree
+
+	held  context.Context // ends when the lock is lost; nil if there is no lock
+	grace time.Duration   // the time between SIGTERM and SIGKILL after the lock is lost
+
+	forward chan os.Signal // signals for the command itself; they are dropped if it is full
+	exited  chan struct{}  // closed when the command itself has exited
+	err     error          // the command's result, once exited is closed
+}
+
+// newJob prepares a job with the given standard input and additional environment variables.
+func (c *call) newJob(in io.Reader, env ...string) *job {
+	cmd := exec.Command(c.argv[0], c.argv[1:]...)
+	cmd.Stdin = in
+	cmd.Stdout = c.OutOrStdout()
+	cmd.Stderr = c.ErrOrStderr()
+	cmd.Env = append(os.Environ(), env...)
+	cmd.WaitDelay = terminateGrace(defaultTTL) // child processes may keep the command's pipes open
+	cmd.SysProcAttr = &syscall.SysProcAttr{}
+	killWithParent(cmd.SysProcAttr)
+	return &job{call: c, cmd: cmd, terminal: logging.Terminal(os.Stdin), exited: make(chan struct{})}
+}
+
+// supervise is like run, but also forwards forwardedSignals and adopts orphans. Both last until this process exits, so
+// it must run no other job.
+func (j *job) supervise() error {
+	j.forward = make(chan os.Signal, len(forwardedSignals))
+	for _, s := range forwardedSignals {
+		if !signal.Ignored(s) { // under nohup, the command must inherit that SIGHUP is ignored
+			signal.Notify(j.forward, s)
+		}
+	}
+	if err := j.tree.adopt(); err != nil {
+		j.call.warn("could not track the child processes of %s, so signals may not reach them: %v", j.cmd.Args[0], err)
+	}
+	return j.run()
+}
+
+// run runs the job, and returns the command's error. It passes on the signal that stops this process, and does not
+// limit how long the job then takes to end.
+func (j *job) run() error {
+	jobSlot <- struct{}{}
+	defer func() { <-jobSlot }()
+	runtime.LockOSThread() // killWithParent takes effect when this thread ends, not the process
+	defer runtime.UnlockOSThread()
+
+	if j.held != nil && j.held.Err() != nil {
+		return j.held.Err()
+	}
+	if !j.terminal {
+		ownGroup(j.cmd.SysProcAttr)
+	}
+	if err := j.cmd.Start(); err != nil {
+		return err
+	}
+	if !j.terminal {
+		j.group = j.cmd.Process.Pid
+	}
+	go func() {
+		j.err = j.cmd.Wait()
+		close(j.exited)
+	}()
+	return j.wait()
+}
+
+// wait handles signals and the loss of the lock until the command has exited. If a job under a lock was interrupted,
+// wait continues until all of its processes have exited.
+func (j *job) wait() error {
+	var lost <-chan struct{}
+	if j.held != nil {
+		lost = j.held.Done()
+	}
+	stopped := j.call.Context().Done()
+	exited := j.exited
+	var graceOver, poll, slow <-chan time.Time
+	interrupted := false
+	for {
+		select {
+		case s := <-j.forward:
+			interrupted = true
+			_ = j.cmd.Process.Signal(s) // it fails if the command has exited
+		case <-stopped:
+			stopped = nil
+			interrupted = true
+			j.signal(stopSignal(j.call.Context()))
+		case <-lost:
+			lost = nil
+			interrupted = true
+			graceOver = time.After(j.grace)
+			j.signal(syscall.SIGTERM)
+		case <-graceOver:
+			j.kill()
+			return j.held.Err()
+		case exit := <-forcedExit:
+			j.kill()
+			exit()
+		case <-j.tree.childExited:
+			j.tree.reapExcept(j.cmd.Process.Pid)
+		case <-exited:
+			if j.held == nil || !j.running() {
+				return j.err
+			}
+			// Only the first poll decides whether the job was interrupted, because Ctrl-C can end the command before
+			// this process has handled the same signal.
+			exited = nil
+			poll = time.Tick(jobPollInterval)
+			slow = time.After(time.Second)
+		case <-poll:
+			normalExit := !interrupted && killedBy(j.err) == 0
+			if normalExit || !j.running() {
+				return j.err
+			}
+		case <-slow:
+			j.call.warn("waiting for the child processes of %s; a second Ctrl-C or SIGTERM kills them", j.cmd.Args[0])
+		}
+	}
+}
+
+// stopSignal returns the signal that has ended ctx, or SIGTERM if it has ended for another reason.
+func stopSignal(ctx context.Context) syscall.Signal {
+	if stop, is := errors.AsType[Stopped](context.Cause(ctx)); is {
+		return stop.By.(syscall.Signal)
+	}
+	return syscall.SIGTERM
+}
+
+// signal sends s once to each process of the job. It ignores errors, because processes can exit at any time, and kill
+// reports those that remain.
+func (j *job) signal(s syscall.Signal) {
+	switch {
+	case j.group != 0:
+		_ = signalGroup(j.group, s)
+		j.tree.signal(s, func(_, group int) bool { return group != j.group })
+	case j.terminal && s == syscall.SIGINT: // the terminal has sent it to the caller's group
+		j.tree.signal(s, func(_, group int) bool { return group != j.tree.callerGroup })
+	default:
+		_ = j.cmd.Process.Signal(s)
+		j.tree.signal(s, func(pid, _ int) bool { return pid != j.cmd.Process.Pid })
+	}
+}
+
+// kill kills the job, and waits until it has ended. It repeats the signal for processes that were just starting.
+func (j *job) kill() {
+	_ = j.cmd.Process.Kill() // Windows supports nothing else; it fails if the command has exited
+	for began := time.Now(); time.Since(began) < killTimeout; time.Sleep(jobPollInterval / 10) {
+		j.signal(syscall.SIGKILL)
+		if !j.running() {
+			return
+		}
+	}
+	j.call.warn("could not kill all processes of %s; find them with ps, and stop them", j.cmd.Args[0])
+}
+
+// running reports whether any process of the job exists.
+func (j *job) running() bool {
+	select {
+	case <-j.exited:
+	default:
+		return true
+	}
+	j.tree.reapAll()
+	if j.group != 0 {
+		err := signalGroup(j.group, 0)
+		if err == nil || errors.Is(err, os.ErrPermission) {
+			return true
+		}
+		j.group = 0 // the ID may be reused from now on
+	}
+	return !j.tree.empty()
+}
