@@ -26,7 +26,8 @@ while [ -e step ]; do sleep 0.05; done`
 type jobTest struct {
 	*harness.Process
 	t              *testing.T
-	cluster        *harness.Cluster
+	binary         string
+	member         harness.Process
 	terminal, init bool // init means that pontoon is process 1 of a PID namespace
 	dir            string
 	keyboard       *os.File
@@ -58,7 +59,9 @@ func TestJobs(t *testing.T) {
 				t.Parallel()
 				j := environment
 				j.t = t
-				j.cluster = s
+				j.binary = s.Binary
+				j.member = *s.Procs[1]
+				j.member.T = t // failed requests belong to the subtest
 				scenario(&j)
 			})
 		}
@@ -79,8 +82,8 @@ func (j *jobTest) start(script string) {
 			t.Skipf("needs a PID namespace: %v", err)
 		}
 	}
-	env := []string{"PONTOON_ENDPOINTS=" + j.cluster.Procs[1].URL}
-	cmd := harness.Command(j.dir, env, "env", "--default-signal", "sh", "-c", script, j.cluster.Binary, t.Name())
+	env := []string{"PONTOON_ENDPOINTS=" + j.member.URL}
+	cmd := harness.Command(j.dir, env, "env", "--default-signal", "sh", "-c", script, j.binary, t.Name())
 	cmd.SysProcAttr = attributes
 	if j.terminal {
 		keyboard, device := newTerminal(t)
@@ -100,7 +103,7 @@ func (j *jobTest) endSteps() { harness.Must(j.t, os.RemoveAll(filepath.Join(j.di
 func (j *jobTest) key() string { return "/v1/kv/" + j.t.Name() }
 
 func (j *jobTest) waitForKey(status int) {
-	j.cluster.Procs[1].WaitForStatus(status, http.MethodGet, j.key(), "")
+	j.member.WaitForStatus(status, http.MethodGet, j.key(), "")
 }
 
 func (j *jobTest) waitForOutput(text string) {
@@ -116,10 +119,10 @@ func (j *jobTest) wantCount(text string, want int) {
 // wantHeldUntilStepsEnd checks that the lock outlasts the command, and is released when the steps have ended.
 func (j *jobTest) wantHeldUntilStepsEnd(code int) {
 	j.WaitForLog("waiting for the child processes")
-	j.cluster.Procs[1].Want(http.StatusOK, http.MethodGet, j.key(), "")
+	j.member.Want(http.StatusOK, http.MethodGet, j.key(), "")
 	j.endSteps()
 	j.WantExit(code)
-	j.cluster.Procs[1].Want(http.StatusNotFound, http.MethodGet, j.key(), "")
+	j.member.Want(http.StatusNotFound, http.MethodGet, j.key(), "")
 }
 
 func (j *jobTest) terminated() {
@@ -157,7 +160,7 @@ func (j *jobTest) endedByHangup() {
 func (j *jobTest) lost() {
 	j.start(`exec "$0" lock "$1" -- sh -c '(setsid sh step orphan &); sh step child; true'`)
 	j.waitForOutput("orphan started")
-	j.cluster.Procs[1].Want(http.StatusNoContent, http.MethodDelete, j.key(), "")
+	j.member.Want(http.StatusNoContent, http.MethodDelete, j.key(), "")
 	j.WantExit(1)
 	j.wantCount("child TERM", 1)
 	j.wantCount("orphan TERM", 1)
