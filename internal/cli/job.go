@@ -66,6 +66,8 @@ func (j *job) supervise() error {
 	}
 	if err := j.tree.adopt(); err != nil {
 		j.call.warn("could not track the child processes of %s, so signals may not reach them: %v", j.cmd.Args[0], err)
+	} else if inForeground() { // even if standard input is redirected, Ctrl-Z must stop the job together with its renewals
+		j.terminal = true
 	}
 	return j.run()
 }

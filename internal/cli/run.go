@@ -109,7 +109,7 @@ Limits:
   - If pontoon gets SIGKILL, child processes keep running. Except on Linux, so does the command.
   - Except on Linux, the job is the command's process group; on a terminal or Windows, only the command.
   - Processes of other users, as under sudo, may not receive signals.
-  - On a terminal, SIGINT is assumed to come from Ctrl-C. With kill, use SIGTERM.
+  - On a terminal, SIGINT is assumed to come from Ctrl-C. With kill, use SIGTERM. Ctrl-\ may arrive twice.
   - After "helper & exec pontoon lock", new processes that the helper orphans count as part of the job.
 
 If the cluster is unavailable at the start, keep trying. With --wait, fail after --timeout instead.

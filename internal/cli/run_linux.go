@@ -14,6 +14,17 @@ import (
 // the command relies on.
 func killWithParent(a *syscall.SysProcAttr) { a.Pdeathsig = syscall.SIGKILL }
 
+// inForeground reports whether this process is in the foreground process group of a terminal.
+func inForeground() bool {
+	tty, err := os.Open("/dev/tty")
+	if err != nil {
+		return false
+	}
+	defer tty.Close()
+	group, err := unix.IoctlGetUint32(int(tty.Fd()), unix.TIOCGPGRP)
+	return err == nil && int(group) == syscall.Getpgrp()
+}
+
 // processTree finds the processes of a job among the descendants of this process. It is empty until adopt succeeds.
 type processTree struct {
 	childExited chan os.Signal // receives SIGCHLD

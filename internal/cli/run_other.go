@@ -11,6 +11,9 @@ import (
 // without its lock.
 func killWithParent(*syscall.SysProcAttr) {}
 
+// inForeground reports false, because without a processTree, a job needs its own process group wherever possible.
+func inForeground() bool { return false }
+
 // processTree is always empty, because adopting orphans is implemented only for Linux.
 type processTree struct {
 	childExited chan os.Signal

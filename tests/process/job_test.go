@@ -201,3 +201,15 @@ func (j *jobTest) nohup() {
 	j.endSteps()
 	j.WantExit(0)
 }
+
+// A job on a terminal stays in the foreground even if standard input is redirected, so it can prompt for a password.
+func TestJobReadsFromTerminal(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "sh", "env")
+	s := harness.StartCluster(t, 1)
+	j := jobTest{t: t, binary: s.Binary, member: *s.Procs[1], terminal: true}
+	j.start(`echo | "$0" lock "$1" -- sh -c 'echo child started; read answer </dev/tty; exit $answer'`)
+	_, err := fmt.Fprintln(j.keyboard, "7")
+	harness.Must(t, err)
+	j.WantExit(7)
+}
