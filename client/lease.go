@@ -104,7 +104,8 @@ func (l *Lease) keepAlive(sent time.Time) {
 		// There is no Idempotency-Key, because the result of an earlier attempt does not show the
 		// current state.
 		r := request{method: http.MethodPut, path: "/v1/leases/" + l.ID, repeatable: true, readResponse: decode(nil)}
-		if len(l.c.endpoints) > 1 { // leave time to try another member, even with a short TTL
+		r.maxPause = min(max(l.ttl/40, minRetryDelay), maxRetryDelay) // pauses must not use up the time that is left
+		if len(l.c.endpoints) > 1 {                                   // leave time to try another member, even with a short TTL
 			r.maxTimeout = min(l.ttl/3, maxAttemptTimeout)
 		}
 		err := l.c.send(ctx, &r)

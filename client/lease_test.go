@@ -137,3 +137,21 @@ func TestReleaseWithoutIdempotencyKey(t *testing.T) {
 		})
 	}
 }
+
+// A renewal keeps trying often enough to use the last second before its deadline.
+func TestLeaseSurvivesOutageOfHalfItsTTL(t *testing.T) {
+	for range 20 { // the pauses are random
+		synctest.Test(t, func(t *testing.T) {
+			const outageEnds = defaultTTL/3 + defaultTTL/2 + 300*time.Millisecond
+			c, _ := newFake(t, then(responds(201, `{"id":"1"}`), downFor(outageEnds, responds(200, "{}"))))
+			lease, err := c.Lease(t.Context(), defaultTTL)
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(defaultTTL)
+			if err := context.Cause(lease.Context()); err != nil {
+				t.Errorf("the lease ended with %v, want it to survive", err)
+			}
+		})
+	}
+}

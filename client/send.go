@@ -48,6 +48,7 @@ type request struct {
 	long                bool          // an attempt may take longAttemptTimeout, even beyond Options.Timeout
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
 	maxTimeout          time.Duration // maximum time for a retryable attempt; the default is maxAttemptTimeout
+	maxPause            time.Duration // maximum time between attempts; the default is maxRetryDelay
 
 	// readResponse reads a 2xx response. If it returns a connectionError, the request is sent to
 	// the next member.
@@ -126,7 +127,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 					c.options.OnRetry(cmp.Or(lastReply, e))
 				}
 				sleep(ctx, min(time.Until(deadline), pause/2+mathrand.N(pause/2)))
-				pause = min(2*pause, maxRetryDelay)
+				pause = min(2*pause, cmp.Or(r.maxPause, maxRetryDelay))
 			}
 			stopErr = context.Cause(ctx)
 			if stopErr == nil && time.Until(deadline) <= r.minTimeout {
