@@ -46,6 +46,7 @@ func TestDeclarations(t *testing.T) {
 		DiskHangs:              "503 unavailable not_applied",
 		MemberFull:             "503 unavailable not_applied",
 		DiskLow:                "507 disk_low not_applied",
+		VolumeTooSmall:         "507 disk_low not_applied",
 		MemoryLow:              "507 memory_low not_applied",
 		BackupAborted:          "507 memory_low not_applied",
 		QuotaExceeded:          "507 quota_exceeded not_applied",
