@@ -208,7 +208,7 @@ func TestJobReadsFromTerminal(t *testing.T) {
 	harness.Need(t, "sh", "env")
 	s := harness.StartCluster(t, 1)
 	j := jobTest{t: t, binary: s.Binary, member: *s.Procs[1], terminal: true}
-	j.start(`echo | "$0" lock "$1" -- sh -c 'echo child started; read answer </dev/tty; exit $answer'`)
+	j.start(`exec "$0" lock "$1" </dev/null -- sh -c 'echo child started; read answer </dev/tty; exit $answer'`)
 	_, err := fmt.Fprintln(j.keyboard, "7")
 	harness.Must(t, err)
 	j.WantExit(7)
