@@ -284,6 +284,10 @@ func (x *docExchange) validate(t *testing.T, d *openapitest.Document, where stri
 	if x.status < 300 && x.status != http.StatusNoContent || x.status >= 400 {
 		media, _, _ := strings.Cut(x.header.Get("Content-Type"), ";")
 		content, ok := response.Content[media]
+		if x.header.Get("Preference-Applied") == "return=representation" {
+			// Only status 200 declares this body, because generated clients would always expect it with 201.
+			content, ok = op.Response(http.StatusOK).Content[media]
+		}
 		if !ok && (x.method != http.MethodHead && (len(x.responseBody) > 0 || x.status != http.StatusCreated)) {
 			t.Errorf("%s: the media type %q is not documented", what, media)
 		}
