@@ -105,6 +105,8 @@ type ReadOptions struct {
 	Stale       bool  // read the local state without asking the leader
 	MinRevision int64 // wait until the local state has this revision
 	Revision    int64 // zero means the current revision
+
+	Span record.Span // the only keys that the caller of Store.Read will read; zero means all keys
 }
 
 // DefaultEtcdRequest is etcd's default request size limit, in bytes.

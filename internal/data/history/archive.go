@@ -4,6 +4,8 @@ import (
 	"iter"
 	"slices"
 	"sort"
+
+	"pontoon/internal/data/record"
 )
 
 const (
@@ -88,6 +90,7 @@ func (a *archive) append(b block) {
 		a.size += a.last.size()
 		a.sum += a.last.hash()
 		a.last.keys = nil
+		a.last.index = new(keyIndex[packedEvent]) // the old one may hold a copy from before the block was complete
 		a.blocks = append(a.blocks, a.last)
 	}
 	a.last = b
@@ -119,6 +122,20 @@ func (a *archive) from(revision int64) iter.Seq2[*block, packedEvent] {
 		for i := a.find(revision); i < a.len(); i++ {
 			b := a.block(i)
 			for e := range b.from(revision) {
+				if !yield(b, e) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// search is like from, but omits the events of keys outside the spans as far as the blocks' indexes allow.
+func (a *archive) search(revision int64, spans ...record.Span) iter.Seq2[*block, packedEvent] {
+	return func(yield func(*block, packedEvent) bool) {
+		for i := a.find(revision); i < a.len(); i++ {
+			b := a.block(i)
+			for e := range b.search(revision, spans...) {
 				if !yield(b, e) {
 					return
 				}

@@ -61,7 +61,7 @@ func TestArchive(t *testing.T) {
 					}
 					want, events = want[1:], append(events, e.event())
 				}
-				History{contents: contents{archive: a}}.Scan(from, bothValues, func(e Event) bool {
+				History{contents: contents{archive: a}}.Scan(from, []record.Span{{}}, bothValues, func(e Event) bool {
 					if len(events) == 0 || !sameEvent(e, events[0]) {
 						t.Fatalf("from %d: Scan returned %+v, want %+v", from, e, events[:min(len(events), 1)])
 					}

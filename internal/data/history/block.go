@@ -58,6 +58,7 @@ type block struct {
 	sum        uint64          // sum of the hashes of base records, authors and complete pages, modulo 2^64
 	tailSum    xxhash.Digest   // of tail.events, computed when they were added
 	keys       *blockKeys
+	index      *keyIndex[packedEvent]
 }
 
 // page contains consecutive events. The format of an event:
@@ -105,6 +106,7 @@ func newBlock(totals blockTotals, authors []string, bases []record.Record, pages
 		pages:       pages[:n:n],
 		tail:        pages[n],
 		sum:         hashAuthors(authors),
+		index:       new(keyIndex[packedEvent]),
 	}
 	for _, r := range bases {
 		b.sum += r.Hash()
@@ -183,7 +185,8 @@ func (b *block) add(e *event) {
 		b.tailSum.Reset()
 	}
 
-	if b.keys == nil {
+	if b.keys == nil { // this is also the case in a clone
+		b.index = new(keyIndex[packedEvent])
 		b.indexKeys()
 	}
 	key := b.keyNumber(cmp.Or(e.prev, e.next))
@@ -310,11 +313,11 @@ func (b *block) latest() []int {
 	return all
 }
 
-// changedAfter returns the key number of each key that has an event after a revision, along with the position of the
-// key's latest event up to that revision, or -1 if there is none.
-func (b *block) changedAfter(revision int64) iter.Seq2[int, int] {
+// changedAfter returns the key number of each key in the span that has an event after a revision, along with the
+// position of the key's latest event up to that revision, or -1 if there is none.
+func (b *block) changedAfter(revision int64, span record.Span) iter.Seq2[int, int] {
 	return func(yield func(key, at int) bool) {
-		if revision < b.first { // all keys qualify, so there is no need to read the events
+		if revision < b.first && span == (record.Span{}) { // all keys qualify, so there is no need to read the events
 			for key := range b.bases {
 				if !yield(key, -1) {
 					return
@@ -323,34 +326,14 @@ func (b *block) changedAfter(revision int64) iter.Seq2[int, int] {
 			return
 		}
 
-		start := math.MaxInt // position of the first event after the revision
-		for e := range b.from(revision + 1) {
+		start := math.MaxInt // position of the span's first event after the revision
+		for e := range onlyMatches(b.search(revision+1, span)) {
 			start = min(start, e.at)
 			if e.prev < start && !yield(e.key, e.prev) {
 				return
 			}
 		}
 	}
-}
-
-// ofKey returns the positions of the first and the last event of a key from a revision on, and whether there are any.
-// The events remain packed, because a block can have thousands of versions of a large value.
-func (b *block) ofKey(key string, from int64) (first, last int, ok bool) {
-	number := slices.IndexFunc(b.bases, func(r record.Record) bool { return r.Key() == key })
-	if number < 0 {
-		return 0, 0, false
-	}
-	for e := range b.from(from) {
-		if e.key != number {
-			continue
-		}
-		if !ok {
-			first = e.at
-			ok = true
-		}
-		last = e.at
-	}
-	return first, last, ok
 }
 
 // unpack returns an event with its records.

@@ -122,13 +122,16 @@ func TestBlockClonesHaveTheirOwnPages(t *testing.T) {
 
 // Reading one version of a key does not unpack the others.
 func TestVersionsAreUnpackedOnDemand(t *testing.T) {
-	s := newStore(smallBlocks(1000))
-	s.put("k", slices.Repeat([]string{"v"}, 100)...)
-	if n := testing.AllocsPerRun(10, func() {
-		s.read().Before("k", 2)
-		s.read().KeyEvents("k", func(e Event) bool { return e.Revision == 100 })
-	}); n > 20 {
-		t.Errorf("%v allocations", n)
+	allocations := func(versions int) float64 {
+		s := newStore(Limits{Total: 1 << 30, Block: 1 << 20}) // all events are in one block
+		s.put("k", slices.Repeat([]string{"v"}, versions)...)
+		return testing.AllocsPerRun(10, func() {
+			s.read().Before("k", 2)
+			s.read().KeyEvents("k", func(e Event) bool { return e.Revision == s.revision })
+		})
+	}
+	if few, many := allocations(5), allocations(1000); many > few {
+		t.Errorf("the reads make %v allocations with 1,000 versions, want %v as with 5", many, few)
 	}
 }
 

@@ -21,8 +21,8 @@
 // All other code gets a History, which never changes and needs no lock:
 //
 //	iterate   Events, Scan and Revisions go forward; Backward and KeyEvents go back
-//	rewind    Rewind for all keys, Before for one
+//	rewind    Rewind for a range of keys, Before for one
 //	times     Time and RevisionAt convert between revisions and times
 //
-// archive.go, block.go and patch.go implement the archive.
+// archive.go, block.go and patch.go implement the archive. index.go lets readers skip the changes of other keys.
 package history

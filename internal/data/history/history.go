@@ -15,11 +15,12 @@ type contents struct {
 	// events is only appended to, and elements never change. So a History or a clone that shares
 	// the slice is not affected by later changes.
 	events      []event
-	compacted   int64  // the latest revision that was dropped
-	oldest      int64  // the revision of the latest compaction by a client of etcd's API; see History.Oldest
-	size        int64  // sum of event.size
-	trimmedSize int64  // the same for dropped events that are still in memory, before events[0]
-	sum         uint64 // of event.hash, modulo 2^64
+	index       *keyIndex[*event] // replaced whenever events moves, so that it keeps no old memory
+	compacted   int64             // the latest revision that was dropped
+	oldest      int64             // the revision of the latest compaction by a client of etcd's API; see History.Oldest
+	size        int64             // sum of event.size
+	trimmedSize int64             // the same for dropped events that are still in memory, before events[0]
+	sum         uint64            // of event.hash, modulo 2^64
 	limits      Limits
 	timeline    timeline // when the revisions were created
 
@@ -72,9 +73,7 @@ func (h History) Released() int64 { return max(h.compacted, h.archive.last.last)
 
 // recent returns the events from a revision on that are not in the archive.
 func (h *History) recent(from int64) []event {
-	i, _ := slices.BinarySearchFunc(h.events, max(from, h.compacted+1), func(e event, from int64) int {
-		return cmp.Compare(e.revision, from)
-	})
+	i := eventList(h.events).find(max(from, h.compacted+1))
 	return h.events[i:]
 }
 
@@ -92,7 +91,11 @@ func (h History) Events(from int64, f func(Event) bool) {
 			return
 		}
 	}
-	h.recentEvents(from, f)
+	for _, e := range h.recent(from) {
+		if !f(e.event()) {
+			return
+		}
+	}
 }
 
 // Expand decides which values of an archived event are rebuilt: the new entry, and the previous one. A few bytes in the
@@ -102,9 +105,13 @@ type Expand func(e Event, size int) (next, prev bool)
 
 // Scan is like Events, but an archived event has only the entries that expand asks for, and their values are valid only
 // until f returns. It allocates one buffer for the new values, and one for the previous ones.
-func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
+//
+// Scan skips the events of keys outside the spans if it can do so without reading them. It passes the others to f too,
+// so that f can limit the work.
+func (h History) Scan(from int64, spans []record.Span, expand Expand, f func(Event) bool) {
 	var nextBuffer, prevBuffer []byte
-	for b, packed := range h.archived(from) {
+	from = max(from, h.compacted+1)
+	for b, packed := range h.archive.search(from, spans...) {
 		base := b.bases[packed.key]
 		e := Event{Revision: packed.revision, Deleted: packed.deleted}
 		e.Entry.Key = base.Key()
@@ -123,11 +130,7 @@ func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
 			return
 		}
 	}
-	h.recentEvents(from, f)
-}
-
-func (h *History) recentEvents(from int64, f func(Event) bool) {
-	for _, e := range h.recent(from) {
+	for e := range h.searchRecent(from, spans...) {
 		if !f(e.event()) {
 			return
 		}
@@ -136,21 +139,20 @@ func (h *History) recentEvents(from int64, f func(Event) bool) {
 
 // KeyEvents calls f for each event of one key, newest first, until f returns false.
 func (h History) KeyEvents(key string, f func(Event) bool) {
-	recent := h.recent(0)
-	for i := len(recent) - 1; i >= 0; i-- {
-		if e := &recent[i]; e.key() == key && !f(e.event()) {
+	for _, e := range h.recentBackward(h.compacted+1, record.SingleKey(key)) {
+		if !f(e.event()) {
 			return
 		}
 	}
 	for i := h.archive.len() - 1; i >= 0; i-- {
 		b := h.archive.block(i)
-		first, last, ok := b.ofKey(key, h.compacted+1)
-		if !ok {
-			continue
+		at := -1 // the events remain packed, because a block can have thousands of versions of a large value
+		for e := range onlyMatches(b.search(h.compacted+1, record.SingleKey(key))) {
+			at = e.at
 		}
-		for at := last; at >= first; {
+		for at >= 0 {
 			e, _ := b.read(at)
-			if !f(b.unpack(e).event()) {
+			if e.revision <= h.compacted || !f(b.unpack(e).event()) {
 				return
 			}
 			at = e.prev
@@ -158,24 +160,33 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 	}
 }
 
+// recentBackward returns the recent events of a span from a revision on, newest first.
+func (h *History) recentBackward(from int64, span record.Span) iter.Seq2[int, *event] {
+	return slices.Backward(slices.Collect(onlyMatches(h.searchRecent(from, span))))
+}
+
 // Before returns the entry that a key had at revision, if the key has changed since, without
 // Expires. It returns false if the key did not exist then, or has not changed. revision must be at
-// least Compacted. Before reads all events after revision.
+// least Compacted.
 func (h History) Before(key string, revision int64) (record.Entry, bool) {
-	for i := h.archive.find(revision + 1); i < h.archive.len(); i++ {
-		b := h.archive.block(i)
-		if first, _, ok := b.ofKey(key, revision+1); ok {
-			e, _ := b.read(first)
-			prev := b.recordAfter(e.key, e.prev)
-			return prev.Entry(), prev != record.None
+	step, changed := h.rewindKey(key, revision)
+	if !changed || step.Delete {
+		return record.Entry{}, false
+	}
+	return step.Record.Entry(), true
+}
+
+// rewindKey returns the step that reverts the first change of a key after a revision, if there is such a change.
+func (h *History) rewindKey(key string, revision int64) (_ Step, changed bool) {
+	for b, e := range h.archive.search(revision+1, record.SingleKey(key)) {
+		if b.bases[e.key].Key() == key {
+			return b.stepTo(e.key, e.prev), true
 		}
 	}
-	for _, e := range h.recent(revision + 1) {
-		if e.key() == key {
-			return e.prev.Entry(), e.prev != record.None
-		}
+	for e := range onlyMatches(h.searchRecent(revision+1, record.SingleKey(key))) {
+		return e.revert(), true
 	}
-	return record.Entry{}, false
+	return Step{}, false
 }
 
 // Step is one step of Rewind. It reverts a key to an earlier record or deletes the key.
@@ -185,13 +196,25 @@ type Step struct {
 	Rebuilt bool // Record was unpacked from the archive, and needs memory of its own
 }
 
-// Rewind returns the steps that turn the current entries into those of a revision, which must be at least Compacted.
-// The steps must be applied in order: there is one for each later event that is not archived, and then one for each key
-// that has changed in each later block of the archive.
-func (h History) Rewind(revision int64) iter.Seq[Step] {
+// revert returns the step that reverts e.
+func (e *event) revert() Step {
+	return Step{Record: cmp.Or(e.prev, e.next), Delete: e.prev == record.None}
+}
+
+// Rewind returns the steps that turn the current entries in a span into those of a revision, which must be at least
+// Compacted. The steps must be applied in order: there is one for each later event that is not archived, and then one
+// for each key that has changed in each later block of the archive. A single key needs at most one step.
+func (h History) Rewind(revision int64, span record.Span) iter.Seq[Step] {
 	return func(yield func(Step) bool) {
-		for _, e := range slices.Backward(h.recent(revision + 1)) {
-			if !yield(Step{Record: cmp.Or(e.prev, e.next), Delete: e.prev == record.None}) {
+		if span.IsSingleKey() {
+			if step, changed := h.rewindKey(span.Start, revision); changed {
+				yield(step)
+			}
+			return
+		}
+
+		for _, e := range h.recentBackward(revision+1, span) {
+			if !yield(e.revert()) {
 				return
 			}
 		}
@@ -199,7 +222,7 @@ func (h History) Rewind(revision int64) iter.Seq[Step] {
 		oldest := h.archive.find(revision + 1)
 		for i := h.archive.len() - 1; i >= oldest; i-- {
 			b := h.archive.block(i)
-			for key, at := range b.changedAfter(revision) {
+			for key, at := range b.changedAfter(revision, span) {
 				if !yield(b.stepTo(key, at)) {
 					return
 				}

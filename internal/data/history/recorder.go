@@ -18,6 +18,7 @@ type Recorder struct {
 // NewRecorder returns a recorder without events.
 func NewRecorder(from Retention) Recorder {
 	return Recorder{contents: contents{
+		index:            new(keyIndex[*event]),
 		compacted:        from.Compacted,
 		oldest:           from.Oldest,
 		limits:           from.Limits,
@@ -84,6 +85,7 @@ func mergeFirstKey(changes []event) (merged event, rest []event) {
 func (r *Recorder) append(e event) {
 	if len(r.events) == cap(r.events) {
 		r.trimmedSize = 0 // append will copy the remaining events to new memory
+		r.index = new(keyIndex[*event])
 	}
 	e.hash = e.checksum()
 	r.events = append(r.events, e)
@@ -95,6 +97,7 @@ func (r *Recorder) append(e event) {
 // revision. A History or clone that contains the discarded changes must not be used again.
 func (r *Recorder) Rollback(revision int64) {
 	r.changes = nil
+	r.index = new(keyIndex[*event])
 	for i, e := range slices.Backward(r.events) {
 		if e.revision <= revision {
 			break

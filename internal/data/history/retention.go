@@ -199,6 +199,7 @@ func (r *Recorder) releaseTrimmed() {
 	// Without spare capacity, the next event would cause another copy.
 	capacity := len(r.events) + len(r.events)/3
 	r.events = append(make([]event, 0, capacity), r.events...)
+	r.index = new(keyIndex[*event])
 	r.trimmedSize = 0
 }
 

@@ -362,7 +362,7 @@ func TestArchiveReadsLikeList(t *testing.T) {
 			return func(e history.Event) bool { fmt.Fprintln(&text, e); left--; return left > 0 }
 		}
 		h.Events(from, collect())
-		h.Scan(from, func(history.Event, int) (next, prev bool) { return true, true }, collect())
+		h.Scan(from, []record.Span{{}}, func(history.Event, int) (next, prev bool) { return true, true }, collect())
 		for _, key := range []string{"a", "k0", "k1", "missing"} {
 			h.KeyEvents(key, collect())
 			e, ok := h.Before(key, from)

@@ -383,6 +383,9 @@ const (
 	tombstoneMemory = 20
 )
 
+// Count returns the number of keys in the span.
+func (s *State) Count(span record.Span) int { return s.items.count(span) }
+
 // Ascend calls f for each entry whose key is at least from, in ascending order, until f returns
 // false. The state must not change during the call.
 func (s *State) Ascend(from string, f func(record.Entry) bool) {

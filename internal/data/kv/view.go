@@ -25,8 +25,10 @@ var (
 type View struct {
 	state    *State
 	revision int64
-	items    records // the entries at revision, if ready is set
+	items    records     // the entries at revision, if ready is set
+	span     record.Span // the keys that may be read; see Restrict
 	ready    bool
+	steps    int                          // that Prepare has applied
 	rebuilt  struct{ total, largest int } // sizes of the items that Prepare has unpacked from the archive, in bytes
 }
 
@@ -58,6 +60,23 @@ func (v *View) Get(key string) (record.Entry, bool) {
 	return v.state.entry(r), ok
 }
 
+// Restrict declares that only the keys in the span will be read, so that Prepare can ignore the changes of all others.
+// Call it once, before any read. It reports whether the view can be read without Prepare.
+func (v *View) Restrict(span record.Span) (ready bool) {
+	v.span = span
+	if !v.ready && span.IsSingleKey() {
+		e, exists := v.state.Get(span.Start)
+		v.ready = exists && e.ModRevision <= v.revision
+	}
+	return v.ready
+}
+
+// Span returns the keys that may be read.
+func (v *View) Span() record.Span { return v.span }
+
+// Steps returns the number of changes that Prepare has reverted.
+func (v *View) Steps() int { return v.steps }
+
 // prepare is Prepare without interruption.
 func (v *View) prepare() { _ = v.Prepare(func() error { return nil }) }
 
@@ -71,7 +90,7 @@ func (v *View) Prepare(stop func() error) error {
 
 	items := v.state.items.clone()
 	steps := 0
-	for step := range v.state.History().Rewind(v.revision) {
+	for step := range v.state.History().Rewind(v.revision, v.span) {
 		if steps%stopEvery == 0 {
 			if err := stop(); err != nil {
 				return err
@@ -91,6 +110,7 @@ func (v *View) Prepare(stop func() error) error {
 	}
 
 	v.items = items
+	v.steps = steps
 	v.ready = true
 	return nil
 }
@@ -116,11 +136,14 @@ func (v *View) withHistory(h history.Recorder) *View {
 }
 
 // Detach returns a copy of a prepared view for Reuse. It does not keep the State in memory, and cannot be read itself.
-func (v *View) Detach() *View { return &View{revision: v.revision, items: v.items, rebuilt: v.rebuilt} }
+func (v *View) Detach() *View {
+	return &View{revision: v.revision, span: v.span, items: v.items, rebuilt: v.rebuilt}
+}
 
 // Reuse makes v use the entries of a detached view, which must have the same revision of the same store. This can be
 // repeated, and the views can be read concurrently.
 func (v *View) Reuse(detached *View) {
+	v.span = detached.span
 	v.items = detached.items
 	v.rebuilt = detached.rebuilt
 	v.ready = true

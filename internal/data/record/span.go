@@ -28,6 +28,12 @@ func Prefix(p string) Span {
 // Contains reports whether key is in the span.
 func (s Span) Contains(key string) bool { return key >= s.Start && (s.End == "" || key < s.End) }
 
+// Covers reports whether other lies within the span.
+func (s Span) Covers(other Span) bool {
+	endsWithin := s.End == "" || (other.End != "" && other.End <= s.End)
+	return s.Start <= other.Start && endsWithin
+}
+
 // Empty reports whether the span cannot contain any key.
 func (s Span) Empty() bool { return s.End != "" && s.Start >= s.End }
 

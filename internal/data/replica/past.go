@@ -6,11 +6,15 @@ import (
 	"time"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 const (
 	maxPast = 4                // the number of views that are kept
 	keepFor = 10 * time.Second // all views are dropped when none has been used for this long
+
+	// A view with up to this many keys and reverted changes is cheap to repeat, and must not displace that of a list.
+	fewKeys = 100
 )
 
 // pastViews keeps views of older revisions for a short time, because all pages of a list read the same revision.
@@ -23,20 +27,25 @@ type pastViews struct {
 	}
 }
 
-// find returns the view of a revision, or nil if there is none.
-func (p *pastViews) find(origin *kv.State, revision int64) *kv.View {
+// find returns a view of a span at a revision, or nil if there is none. In that case, crowded reports whether adding one
+// would displace a view of other keys at the same revision.
+func (p *pastViews) find(origin *kv.State, revision int64, span record.Span) (_ *kv.View, crowded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.origin != origin {
-		return nil
+		return nil, false
 	}
 	for _, v := range p.mu.views {
-		if v.Revision() == revision {
-			p.mu.expiry.Reset(keepFor)
-			return v
+		if v.Revision() != revision {
+			continue
 		}
+		if v.Span().Covers(span) {
+			p.mu.expiry.Reset(keepFor)
+			return v, false
+		}
+		crowded = len(p.mu.views) == maxPast
 	}
-	return nil
+	return nil, crowded
 }
 
 // add stores a detached view. If there are too many, it drops the others.

@@ -1,8 +1,8 @@
 // Package replica guards the state of one member with a lock, so that long reads do not block the one goroutine that
 // writes:
 //
-//	r.Lock(); r.State.Apply(…); r.Unlock()                      // the writer
-//	r.Read(ctx, revision, false, func(v *kv.View) error { … })  // readers
+//	r.Lock(); r.State.Apply(…); r.Unlock()                            // the writer
+//	r.Read(ctx, revision, span, false, func(v *kv.View) error { … })  // readers
 //
 // Values in the state are never modified, so a reader may keep them after it has released the lock. For linearizable
 // reads, the caller must first wait until the state is recent enough.
@@ -128,42 +128,53 @@ func viewAt(st *kv.State, revision int64) (*kv.View, error) {
 	return v, err
 }
 
-// Read calls f with a view of the state at revision, or the current one if revision is 0. Set whole if f takes long,
-// for example because it reads all keys. Errors are those of f, and those of Get except errs.KeyNotFound.
+// Read calls f with a view of the state at revision, or the current one if revision is 0. f may read only the keys in
+// the span. Set whole if f takes long, for example because it reads all keys. Errors are those of f, and those of Get
+// except errs.KeyNotFound.
 //
-// Short reads of the current state hold the read lock. All others work on a clone, so that they do not block the
+// Short reads of current entries hold the read lock. All others work on a clone, so that they do not block the
 // writer. A clone is not free: the writer must then copy each tree node before it changes it.
 //
-// Reading an older revision means undoing all later changes on a copy. This takes memory, so PastReads limits the
-// number of such reads. The next read of the same revision soon after is fast.
-func (r *Replica) Read(ctx context.Context, revision int64, whole bool, f func(*kv.View) error) error {
-	if whole || revision > 0 {
-		done, err := r.acquireUndoSlot(ctx, revision)
-		if err != nil {
+// Reading an older revision means undoing the span's later changes on a copy. This takes memory, so PastReads limits
+// the number of such reads. The next read of the same keys and revision soon after is fast.
+func (r *Replica) Read(ctx context.Context, revision int64, span record.Span, whole bool, f func(*kv.View) error) error {
+	if !whole {
+		if needsClone, err := r.readLocked(revision, span, f); !needsClone {
 			return err
 		}
-		defer done()
-		v, err := r.viewOfClone(ctx, revision)
-		if err != nil {
-			return err
-		}
-		if whole { // f may take long; the caller limits the number of such reads
-			done()
-		}
-		return f(v)
 	}
 
-	r.RLock()
-	defer r.RUnlock()
-	v, err := viewAt(r.State, 0)
+	done, err := r.acquireUndoSlot(ctx, revision)
 	if err != nil {
 		return err
+	}
+	defer done()
+	v, err := r.viewOfClone(ctx, revision, span)
+	if err != nil {
+		return err
+	}
+	if whole { // f may take long; the caller limits the number of such reads
+		done()
 	}
 	return f(v)
 }
 
+// readLocked calls f while it holds the read lock, unless the span may have changed since revision.
+func (r *Replica) readLocked(revision int64, span record.Span, f func(*kv.View) error) (needsClone bool, _ error) {
+	r.RLock()
+	defer r.RUnlock()
+	v, err := viewAt(r.State, revision)
+	if err != nil {
+		return false, err
+	}
+	if ready := v.Restrict(span); !ready {
+		return true, nil
+	}
+	return false, f(v)
+}
+
 // viewOfClone returns a prepared view of a clone.
-func (r *Replica) viewOfClone(ctx context.Context, revision int64) (*kv.View, error) {
+func (r *Replica) viewOfClone(ctx context.Context, revision int64, span record.Span) (*kv.View, error) {
 	r.Lock() // Clone modifies the state
 	origin := r.State
 	clone := r.State.Clone()
@@ -177,14 +188,23 @@ func (r *Replica) viewOfClone(ctx context.Context, revision int64) (*kv.View, er
 	if ctx.Err() != nil {
 		return nil, errs.ReadTimeout
 	}
-	if old := r.past.find(origin, revision); old != nil {
+	old, crowded := r.past.find(origin, revision, span)
+	if old != nil {
 		v.Reuse(old)
 		return v, nil
 	}
+
+	manyKeys := clone.Count(span) > fewKeys
+	if manyKeys && crowded { // many lists at one revision share a view of all keys, instead of displacing each other
+		span = record.Span{}
+	}
+	v.Restrict(span)
 	if err := v.Prepare(ctx.Err); err != nil {
 		return nil, errs.ReadTimeout
 	}
-	r.past.add(origin, v.Detach())
+	if manyKeys || v.Steps() > fewKeys || span == (record.Span{}) {
+		r.past.add(origin, v.Detach())
+	}
 	return v, nil
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // Reads of older revisions copy all later changes, so their number is limited. Others wait for a slot until their
@@ -27,7 +28,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	}
 	ctx := t.Context()
 	read := func(ctx context.Context, revision int64, whole bool) (value string, held int, err error) {
-		err = r.Read(ctx, revision, whole, func(v *kv.View) error {
+		err = r.Read(ctx, revision, record.Span{}, whole, func(v *kv.View) error {
 			held = len(r.PastReads)
 			e, _ := v.Get("k")
 			value = string(e.Value)
@@ -118,7 +119,7 @@ func TestPagesShareTheirView(t *testing.T) {
 		}
 		read := func(revision int64, want string, views int) {
 			t.Helper()
-			err := r.Read(t.Context(), revision, false, func(v *kv.View) error {
+			err := r.Read(t.Context(), revision, record.Span{}, false, func(v *kv.View) error {
 				if e, _ := v.Get("k"); string(e.Value) != want || v.Revision() != revision {
 					t.Errorf("revision %d: %q at %d, want %q", revision, e.Value, v.Revision(), want)
 				}

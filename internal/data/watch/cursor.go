@@ -6,6 +6,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
+	"pontoon/internal/data/record"
 )
 
 // Cursor is the position of one watch in the sequence of revisions. It replays the history, and then follows new
@@ -62,6 +63,9 @@ func (c *Cursor) Delivered() int64 { return c.delivered }
 // Next returns the first revision whose events the caller still needs.
 func (c *Cursor) Next() int64 { return max(c.start, c.delivered+1) }
 
+// Spans returns the watched keys. The caller must not modify them.
+func (c *Cursor) Spans() []record.Span { return c.filter.Spans }
+
 // Following reports whether the next events come from Take. Otherwise they come from Replay.
 func (c *Cursor) Following() bool { return c.watcher != nil }
 
@@ -87,10 +91,11 @@ func (c *Cursor) Check(h history.History) error {
 	return nil
 }
 
-// Replay advances a replaying cursor through h. It calls visit for each event, including those that the filter does not
-// match, so that the caller can limit its work. Once visit has returned false, Replay completes the current revision
-// and stops. The result yields the matching events again, for a caller that must measure them before it sends them. An
-// event is valid only until the function that received it returns, and one that does not match may lack its values.
+// Replay advances a replaying cursor through h. It calls visit for each matching event, and for the others that it
+// cannot skip, so that the caller can limit its work. Once visit has returned false, Replay completes the current
+// revision and stops. The result yields the matching events again, for a caller that must measure them before it sends
+// them. An event is valid only until the function that received it returns, and one that does not match may lack its
+// values.
 //
 // w is the watcher that was created together with h, or nil. If Replay reaches the end of h, the cursor follows w from
 // then on; otherwise Replay closes w. The only possible error comes from Check.
@@ -103,7 +108,6 @@ func (c *Cursor) Replay(
 		return nil, err
 	}
 
-	first := c.Next()
 	last := h.Revision() // lowered below if visit stops the replay
 	expand := func(e history.Event, size int) (next, prev bool) {
 		needsValue := !e.Deleted || c.Prev
@@ -118,15 +122,19 @@ func (c *Cursor) Replay(
 		}
 		return true, c.Prev
 	}
-	scan := func(f func(e *history.Event, matches bool) bool) {
+	scan := func(from int64, f func(e *history.Event, matches bool) bool) {
 		var current history.Event // a pointer to the parameter below would cost an allocation per event
-		h.Scan(first, expand, func(e history.Event) bool {
+		h.Scan(from, c.filter.Spans, expand, func(e history.Event) bool {
 			current = e
 			return e.Revision <= last && f(&current, c.filter.Wants(&current))
 		})
 	}
 
-	scan(func(e *history.Event, matches bool) bool {
+	firstMatch := h.Revision() + 1
+	scan(c.Next(), func(e *history.Event, matches bool) bool {
+		if matches {
+			firstMatch = min(firstMatch, e.Revision)
+		}
 		if !visit(e, matches) {
 			last = e.Revision
 		}
@@ -138,7 +146,7 @@ func (c *Cursor) Replay(
 	c.delivered = max(c.delivered, last)
 
 	return func(yield func(*history.Event) bool) {
-		scan(func(e *history.Event, matches bool) bool { return !matches || yield(e) })
+		scan(firstMatch, func(e *history.Event, matches bool) bool { return !matches || yield(e) })
 	}, nil
 }
 

@@ -213,7 +213,7 @@ var errLarge = errors.New("too many keys to read while writers wait")
 func (s *Server) read(
 	ctx context.Context, r *pb.RangeRequest, span record.Span, most sizeLimit,
 ) (*pb.RangeResponse, error) {
-	o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}
+	o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0), Span: span}
 	now := int64(0)
 	if o.Revision > 0 {
 		h, err := s.node.History(ctx, frontend.ReadOptions{Stale: o.Stale})

@@ -29,6 +29,7 @@ const maxPageBytes = 4 << 20
 
 func (c *Call) listKeys() error {
 	c.w.Header()["Vary"] = headerAccept
+	c.read.Span = c.opt.span
 	switch {
 	case c.wantsNDJSON():
 		return c.serveExport()

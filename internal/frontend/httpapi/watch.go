@@ -387,7 +387,7 @@ func (s *watchStream) nearEnd(h history.History) bool {
 		bytes += 2 * size
 		return false, false
 	}
-	h.Scan(s.cursor.Next(), measure, func(e history.Event) bool {
+	h.Scan(s.cursor.Next(), s.cursor.Spans(), measure, func(e history.Event) bool {
 		events++
 		bytes += len(e.Entry.Key) + len(e.Entry.Value) + len(e.Prev.Value)
 		return events < nearEvents && bytes < nearBytes
