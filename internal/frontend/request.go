@@ -84,6 +84,20 @@ func (r *Request) WithDeadline() (context.Context, context.CancelFunc) {
 	return context.WithDeadline(context.WithoutCancel(r.Context), deadline)
 }
 
+type portLimitKey struct{}
+
+// WithPortLimit returns the context for a request that one API passes to the other. mayWait reports whether the limits
+// of the port that has received the request allow it to wait; see fairshare.MayWait.
+func WithPortLimit(ctx context.Context, mayWait func() bool) context.Context {
+	return context.WithValue(ctx, portLimitKey{}, mayWait)
+}
+
+// MayWaitOnPort reports whether the function from WithPortLimit, if there is one, allows the request to wait.
+func (r *Request) MayWaitOnPort() bool {
+	mayWait, limited := r.Context.Value(portLimitKey{}).(func() bool)
+	return !limited || mayWait()
+}
+
 // InSlot admits the request for as long as f runs. Calls to Wait, Read and Execute in f share its slot.
 func (r *Request) InSlot(f func() error) error {
 	if r.admitted {

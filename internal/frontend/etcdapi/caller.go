@@ -24,6 +24,9 @@ type call struct {
 	stream         uint32       // ID of the HTTP/2 stream; zero for JSON
 	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
 	resultBytes    atomic.Int64 // reserved in Memory.Results
+	claims         readClaims   // used only if reads is set
+	reads          bool         // the call uses readReserved
+	largeMessage   bool         // the decoded message is reserved in Memory.Requests
 	logsIn         atomic.Bool  // Authenticate has started
 	identified     bool         // the sender was identified before the message was read
 	needsNoToken   bool         // the method is one of needNoToken; set only for gRPC

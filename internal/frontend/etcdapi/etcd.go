@@ -5,7 +5,7 @@
 //	conn.go     gRPC connections, and the memory for their calls
 //	caller.go   who sent a call, and its access to the store
 //	etcd.go     the gRPC server, and etcd's errors
-//	response.go the memory for responses
+//	response.go the memory for responses; read.go: how reads wait for it
 //	message.go  limits on messages, which apply before they are decoded
 //	failover.go how clients learn that they should use another member
 //	kv.go       Range, Put, DeleteRange, Compact
@@ -165,7 +165,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		unidentified:  fairshare.Unidentified{Most: maxUnidentified},
 		replays:       make(chan struct{}, maxReplays),
 	}
-	for _, b := range []*fairshare.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
+	for _, b := range []*fairshare.Budget{&l.Memory.Responses, &l.Memory.SmallReads, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(principal string, n int64) bool { return s.closeStuck(share{b, principal}, n) }
 	}
 
@@ -281,6 +281,8 @@ func (s *Server) serveV1(w http.ResponseWriter, r *http.Request) {
 			refuse()
 			return
 		}
+		ctx := r.Context()
+		r = r.WithContext(frontend.WithPortLimit(ctx, func() bool { return s.mayWait(ctx, principal) }))
 	}
 	s.V1.ServeHTTP(w, r)
 }
@@ -294,6 +296,17 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 	c := connOf(ctx)
 	c.addWorking(1)
 	defer c.addWorking(-1)
+	if isRead(req) {
+		message, size, err := s.readReserved(ctx, func() (any, error) { return handler(ctx, req) })
+		if err != nil {
+			return nil, s.fail(ctx, err)
+		}
+		if c == nil || size <= tinyResponse {
+			return message, nil
+		}
+		return s.takeReply(ctx, message, size), nil
+	}
+
 	resp, err := handler(ctx, req)
 	if err != nil {
 		return nil, s.fail(ctx, err)

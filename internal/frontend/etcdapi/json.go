@@ -293,7 +293,11 @@ func (j *jsonStream) write(m proto.Message, name string) error {
 		defer j.s.newPin(j.ctx).Begin().Release()
 	}
 	defer j.s.releaseResults(j.ctx) // this reservation also covers each entry's field names
-	if n := textMemory(m); n > smallResponse {
+	var n int64
+	if !callOf(j.ctx).reads { // a read already has its reservation
+		n = textMemory(m)
+	}
+	if n > smallResponse {
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
 		defer cancel()
 		from := share{&j.s.limits.Memory.Responses, callOf(ctx).principal}

@@ -293,22 +293,26 @@ const (
 // as in etcd. Walking a clone of the state would avoid this, but a slow client could then keep any amount of old data
 // in memory.
 func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) error {
+	ctx := out.Context()
 	if !inOrder(r) || filters(r) { // etcd does not stream these either
-		all, err := s.Range(out.Context(), r)
+		all, _, err := s.readReserved(ctx, func() (any, error) { return s.Range(ctx, r) })
 		if err != nil {
 			return err
 		}
-		return out.Send(&pb.RangeStreamResponse{RangeResponse: all})
+		return out.Send(&pb.RangeStreamResponse{RangeResponse: all.(*pb.RangeResponse)})
 	}
 
 	left := cmp.Or(max(r.Limit, 0), math.MaxInt64)
 	var last *pb.RangeResponse
 	for {
 		r.Limit = min(left, chunkKeys)
-		page, err := s.limitedRange(out.Context(), r, sizeLimit{bytes: chunkBytes, paged: true})
+		message, _, err := s.readReserved(ctx, func() (any, error) {
+			return s.limitedRange(ctx, r, sizeLimit{bytes: chunkBytes, paged: true})
+		})
 		if err != nil {
 			return err
 		}
+		page := message.(*pb.RangeResponse)
 		if last == nil {
 			last = &pb.RangeResponse{Header: page.Header, Count: page.Count}
 			r.Revision = cmp.Or(max(r.Revision, 0), page.Header.Revision)

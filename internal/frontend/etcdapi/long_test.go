@@ -76,7 +76,7 @@ func TestUnreadResponses(t *testing.T) {
 		budget  func(*fairshare.Memory) *fairshare.Budget
 	}{
 		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
-		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallResponses},
+		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallReads},
 		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
 		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, largeResponses},
 		{"/etcdserverpb.Watch/Watch", watch, smallResponses},

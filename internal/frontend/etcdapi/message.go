@@ -105,6 +105,7 @@ func (r *request) reserve(parts, size int) bool {
 		return false
 	}
 	r.reserved = n
+	callOf(ctx).largeMessage = true
 	return true
 }
 

@@ -100,7 +100,7 @@ func (m *callMetrics) streamMethod(path string, clientStreams bool) method {
 // runCall runs a call, which must return an error with a gRPC status. It counts the call, and releases the memory for
 // its results.
 func (s *Server) runCall(ctx context.Context, of method, call func() error) error {
-	defer s.releaseResults(ctx)
+	defer s.releaseCall(ctx)
 	series := of.series()
 	series.started.Inc()
 	start := time.Now()

@@ -31,7 +31,7 @@ const (
 	entryBytes    = 160      // memory for an entry of a range, in addition to its value
 	stuckSteps    = 10       // clock steps without progress, after which a client counts as not reading
 	clockStep     = 100 * time.Millisecond
-	maxWaiting    = 256 // calls and connections that wait for memory
+	maxWaiting    = 256 // calls and connections that wait for memory, except in readReserved
 )
 
 // reply is a gRPC response with its reservation. limitedCodec encodes it. The reply then acts as the mem.Buffer for the
@@ -48,6 +48,11 @@ type reply struct {
 
 // newReply reserves the memory for a response of n bytes. It waits until ctx ends.
 func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, error) {
+	reserved := s.takeReply(ctx, m, n)
+	if reserved != nil {
+		return reserved, nil
+	}
+
 	call := callOf(ctx)
 	memory := s.limits.Memory
 	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.principal}, size: int64(n) + messageBytes}
@@ -67,8 +72,17 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 // reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends. The bytes stay
 // reserved until releaseResults, because the call keeps its result while it waits for the memory to encode it. That
 // memory comes from a different budget, so results never wait for each other.
+//
+// Within readReserved, it returns errs.Overloaded instead of waiting, and readReserved then waits.
 func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	if n <= smallResponse {
+		return nil
+	}
+	if call := callOf(ctx); call.reads {
+		call.claims.resultBytes += n
+		if !call.claims.result.Cover(&s.limits.Memory.Results, call.principal, call.claims.resultBytes) {
+			return errs.Overloaded
+		}
 		return nil
 	}
 	err := s.reserve(ctx, share{&s.limits.Memory.Results, callOf(ctx).principal}, n)
@@ -79,11 +93,25 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 }
 
 // releaseResults releases everything that reserveResult has reserved for a call. Call it when the response has its own
-// reservation, and when the call ends.
+// reservation.
 func (s *Server) releaseResults(ctx context.Context) {
-	if n := callOf(ctx).resultBytes.Swap(0); n > 0 {
-		s.limits.Memory.Results.Release(callOf(ctx).principal, n)
+	s.releaseResultsOf(callOf(ctx))
+}
+
+func (s *Server) releaseResultsOf(call *call) {
+	if call.reads {
+		call.claims.result.Release()
 	}
+	if n := call.resultBytes.Swap(0); n > 0 {
+		s.limits.Memory.Results.Release(call.principal, n)
+	}
+}
+
+// releaseCall releases what a call still has reserved when it ends.
+func (s *Server) releaseCall(ctx context.Context) {
+	call := callOf(ctx)
+	s.releaseResultsOf(call)
+	call.claims.response.Release()
 }
 
 // reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting.

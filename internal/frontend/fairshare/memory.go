@@ -18,21 +18,27 @@ type Memory struct {
 	Results   Budget // results of etcd's API, until their responses have their own reservation
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
-	Calls     Budget // the same for gRPC, with small responses
+	Calls     Budget // the same for gRPC, with small responses except those of reads
 	Renewals  Budget // leases that a stream of etcd's API renews together
 	Public    Budget // gRPC calls that need no token
+
+	// SmallReads is for small responses to gRPC reads. In Calls, a burst of them would leave no room for writes.
+	SmallReads Budget
 }
 
-// NewMemory returns budgets of limit bytes each, except that Renewals and Public get an eighth of that.
+// NewMemory returns budgets of limit bytes each, except that Renewals and Public get an eighth of that, and that
+// Results and SmallReads divide limit between them.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
 		Requests:  Budget{Limit: limit},
-		Results:   Budget{Limit: limit},
+		Results:   Budget{Limit: limit - limit/4},
 		Responses: Budget{Limit: limit},
 		Streams:   Budget{Limit: limit},
 		Calls:     Budget{Limit: limit},
 		Renewals:  Budget{Limit: limit / 8},
 		Public:    Budget{Limit: limit / 8},
+
+		SmallReads: Budget{Limit: limit / 4},
 	}
 }
 
@@ -45,15 +51,19 @@ type Budget struct {
 	Reclaim func(principal string, n int64) bool
 
 	bytes   Slots
+	queues  claimQueues
 	waiting atomic.Int32
 	freed   wait.Value[struct{}] // stored when memory is released while a request is waiting
 }
 
 // TryReserve reserves n bytes, and reports whether this was possible. If nothing else is reserved, it accepts any
 // number, so that a large response does not fail forever.
-func (b *Budget) TryReserve(principal string, n int64) bool {
-	for !b.bytes.acquire(principal, n, b.Limit) {
-		if b.Reclaim == nil || !b.Reclaim(principal, n) {
+func (b *Budget) TryReserve(principal string, n int64) bool { return b.tryReserve(principal, n, 0) }
+
+// tryReserve is TryReserve for a limit that is lower by spare bytes.
+func (b *Budget) tryReserve(principal string, n, spare int64) bool {
+	for !b.bytes.acquire(principal, n, b.Limit-spare) {
+		if b.Reclaim == nil || !b.Reclaim(principal, n+spare) {
 			return false
 		}
 	}
@@ -79,11 +89,16 @@ func (b *Budget) CheckGrowth(principal string, held, n int64) error {
 // Reserve is TryReserve, but waits until ctx ends. If the caller has reserved something else, ctx must have a deadline,
 // so that callers cannot wait for each other forever.
 func (b *Budget) Reserve(ctx context.Context, principal string, n int64) error {
+	return b.reserve(ctx, principal, n, 0)
+}
+
+// reserve is Reserve for a limit that is lower by spare bytes.
+func (b *Budget) reserve(ctx context.Context, principal string, n, spare int64) error {
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
 	for {
 		freed := b.freed.Changed()
-		if b.TryReserve(principal, n) {
+		if b.tryReserve(principal, n, spare) {
 			return nil
 		}
 		select {

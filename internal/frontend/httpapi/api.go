@@ -138,6 +138,8 @@ type Call struct {
 	pin           *frontend.Pin // nil until pinData is called
 	headerTime    time.Duration // latency of a watch, until the header; zero means that the whole call is measured
 
+	claim fairshare.Claim // the reservation of a read in Memory.Responses, instead of responseBytes
+
 	read frontend.ReadOptions
 	opt  callOptions
 
@@ -286,7 +288,10 @@ func (c *Call) serveRoute(rt *route) error {
 			return err
 		}
 	}
-	return rt.serve(c)
+	if c.mutates() {
+		return rt.serve(c)
+	}
+	return c.readReserved(func() error { return rt.serve(c) })
 }
 
 // tooManyActive returns the error for a request on a connection that must not become active. It stops counting the

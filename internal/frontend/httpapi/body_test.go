@@ -26,8 +26,8 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-// The memory for large responses that clients do not read is limited. Above the limit, a value waits for free memory
-// until its deadline, while pages and reads in transactions are rejected. A command that has been applied always gets
+// The memory for large responses that clients do not read is limited. Above the limit, a read waits for free memory
+// until its deadline, while transactions that read and write are rejected. A command that has been applied always gets
 // its response, and so does every small request.
 func TestResponseBudget(t *testing.T) {
 	const size = 400 << 10
@@ -63,12 +63,14 @@ func TestResponseBudget(t *testing.T) {
 		{"GET /v1/kv/c?timeout=60s", 200, conns.WriteTimeout}, // by then, the stalled clients have been disconnected
 		{"GET /c", 429, 5 * time.Second},
 		{"GET /v1/kv/whole", 429, 5 * time.Second},
-		{"GET /v1/kv", 429, 0},
-		{"GET /v1/kv/c?history=2", 429, 0},
+		{"GET /v1/kv", 429, 5 * time.Second},
+		{"GET /v1/kv/c?history=2", 429, 5 * time.Second},
 		{"GET /v1/kv?limit=1&start=small", 200, 0},
 		{"GET /v1/kv?keys=true", 200, 0},
 		{"GET /v1/kv/small", 200, 0},
-		{`POST /v1/txn {"then":[{"get":{"key":"c"}}]}`, 200, 0}, // there is some memory left, and then the command has been applied
+		{`POST /v1/txn {"then":[{"get":{"key":"c"}}]}`, 429, 5 * time.Second},
+		// There is some memory left, and then the command has been applied.
+		{`POST /v1/txn {"then":[{"get":{"key":"c"}},{"delete":{"key":"d"}}]}`, 200, 0},
 		{`POST /v1/txn {"then":[{"put":{"key":"c","value":""}}]}`, 200, 0},
 	} {
 		t.Run(row.request, func(t *testing.T) {
@@ -104,7 +106,7 @@ func TestResponseBudget(t *testing.T) {
 		_, send := newAPI(t)
 		send("GET /a")
 		send("GET /b")
-		send(`POST /v1/txn {"then":[{"get":{"key":"c"}}]}`)
+		send(`POST /v1/txn {"then":[{"get":{"key":"c"}},{"delete":{"key":"d"}}]}`)
 		if a := send(`POST /v1/txn {"then":[{"get":{"key":"c"}},{"put":{"key":"d","value":""}}]}`).Response("POST"); a.Status != 429 {
 			t.Errorf("a transaction that reads, with an exhausted budget: %d", a.Status)
 		}

@@ -109,18 +109,22 @@ func (c *Call) lookupOnce(get Getter) (e record.Entry, revision int64, err error
 }
 
 // WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client already
-// has it. It returns errs.Overloaded if there is no memory for a large response.
+// has it. It returns errs.Overloaded if there is no memory for a large response. The handler of a GET request must return
+// that error, and is called again when there is memory.
 func (c *Call) WriteEntry(status int, e *record.Entry, revision int64) error {
 	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.check, e.ModRevision) {
 		setRevisions(c.w.Header(), e.ModRevision, revision)
 		c.WriteHeader(http.StatusNotModified)
 		return nil
 	}
-	if len(e.Value) > smallResponse {
-		// An old version may have been rebuilt for this request, so the request must not wait without a reservation.
-		if err := c.reserveResponse(int64(len(e.Value)), c.read.Revision == 0); err != nil {
-			return err
-		}
+	var err error
+	if c.mutates() {
+		err = c.reserveResponse(int64(len(e.Value)), true)
+	} else {
+		err = c.coverResponse(int64(len(e.Value)))
+	}
+	if err != nil {
+		return err
 	}
 
 	if !c.route.isClassic() && c.prefersJSON() {

@@ -67,7 +67,7 @@ func (c *Call) getLease() error {
 	if err != nil {
 		return err
 	}
-	if err := c.reserveResponse(keysBytes(info.Keys), false); err != nil {
+	if err := c.coverResponse(keysBytes(info.Keys)); err != nil {
 		return err
 	}
 	return c.writeJSON(http.StatusOK, apiLease(&info))
@@ -112,7 +112,7 @@ func (c *Call) listLeases() error {
 		list.Leases[i] = apiLease(&page[i])
 		held += keysBytes(page[i].Keys)
 	}
-	if err := c.reserveResponse(held, false); err != nil {
+	if err := c.coverResponse(held); err != nil {
 		return err
 	}
 	if more {

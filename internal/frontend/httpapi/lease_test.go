@@ -75,8 +75,8 @@ func TestLeaseKeysAreBudgeted(t *testing.T) {
 	}
 	l.Memory.Responses.Force("", l.Memory.Responses.Limit)
 	runSteps(t, serveTest(t, h), ref, []httpStep{
-		{call: "GET /v1/leases/1", status: 429, code: api.CodeOverloaded},
-		{call: "GET /v1/leases", status: 429, code: api.CodeOverloaded},
+		{call: "GET /v1/leases/1?timeout=100ms", status: 429, code: api.CodeOverloaded},
+		{call: "GET /v1/leases?timeout=100ms", status: 429, code: api.CodeOverloaded},
 		{call: "PUT /v1/leases/1", status: 200, text: `~"keys":[],"key_count":20`},
 	})
 }

@@ -171,7 +171,7 @@ func memberLimits() []limitRow {
 		{
 			fmt.Sprintf("memory for responses above %s that clients have not read yet", sizeText(smallResponse)),
 			memory,
-			"429; watches wait instead, as do reads of a single key's current value",
+			"watches wait; [reads wait](decisions/limits.md#bursts-of-reads) until their timeout; otherwise 429",
 		},
 	}
 }

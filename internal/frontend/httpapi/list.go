@@ -58,7 +58,7 @@ func (c *Call) servePage() error {
 	if err != nil {
 		return err
 	}
-	if err := c.reserveResponse(pageBytes(&page)+hidden, false); err != nil {
+	if err := c.coverResponse(pageBytes(&page) + hidden); err != nil {
 		return err
 	}
 
@@ -257,7 +257,7 @@ func (p *pieces) versions(h history.History, key string, oldest record.Entry) (e
 	c := p.c
 	sent := 0
 	add := func(e api.Entry, held int) bool {
-		if err = c.reserveResponse(int64(held)-c.responseBytes, false); err != nil {
+		if err = c.coverResponse(int64(held)); err != nil {
 			return false
 		}
 		sent++

@@ -18,7 +18,7 @@ const smallResponse = 64 << 10
 // reserveResponse reserves n bytes for a large response, until the request ends: for values, which a later write would
 // free, and for the entries of pages. It does not count the encoded data, of which each response holds only one piece.
 // If mayWait is set, it waits for free memory until the request's deadline. Meanwhile the request holds little itself:
-// one value, and no slot.
+// one value, and no slot. Reads use coverResponse instead.
 func (c *Call) reserveResponse(n int64, mayWait bool) error {
 	if n <= 0 || c.responseBytes+n <= smallResponse {
 		return nil
@@ -39,6 +39,42 @@ func (c *Call) reserveResponse(n int64, mayWait bool) error {
 	return nil
 }
 
+// coverResponse raises the reservation for a read's response to n bytes, until the request ends. It does not wait: the
+// caller must return the error to readReserved.
+func (c *Call) coverResponse(n int64) error {
+	if n <= smallResponse || c.claim.Cover(&c.api.limits.Memory.Responses, c.req.Principal(), n) {
+		return nil
+	}
+	return c.responseLimitError()
+}
+
+// readReserved calls read, which must keep no data and send nothing if it fails. If it has failed in coverResponse,
+// readReserved waits for the memory until the request's deadline, and calls it again.
+func (c *Call) readReserved(read func() error) error {
+	err := read()
+	if !c.claim.MustWait() || !c.readMayWait() {
+		return err
+	}
+
+	ctx, cancel := c.req.WithDeadline()
+	defer cancel()
+	for c.claim.MustWait() {
+		if c.claim.Wait(ctx) != nil {
+			return c.responseLimitError()
+		}
+		err = read()
+	}
+	return err
+}
+
+// readMayWait is like mayWait, but also considers the memory that a large body holds, and the limits of etcd's port.
+func (c *Call) readMayWait() bool {
+	if c.bodyBytes > 0 && !c.api.limits.Memory.Requests.MayWait(c.req.Principal()) {
+		return false
+	}
+	return c.mayWait() && c.req.MayWaitOnPort()
+}
+
 // pinData must be called before a response waits for the client while it refers to the store's data.
 func (c *Call) pinData() {
 	if c.pin == nil {
@@ -52,9 +88,10 @@ func (c *Call) interruptWrite() {
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0)) // fails only in tests
 }
 
-// releaseResponse undoes reserveResponse and pinData.
+// releaseResponse undoes reserveResponse, coverResponse and pinData.
 func (c *Call) releaseResponse() {
 	c.pin.Release()
+	c.claim.Release()
 	if c.responseBytes > 0 {
 		c.api.limits.Memory.Responses.Release(c.req.Principal(), c.responseBytes)
 		c.responseBytes = 0

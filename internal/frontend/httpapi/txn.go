@@ -28,12 +28,6 @@ func (c *Call) serveTxn() error {
 		return err
 	}
 
-	held := int64(0)
-	for i := range res.Txn.Ops {
-		held += entriesBytes(res.Txn.Ops[i].Items)
-	}
-	c.countResponse(held)
-
 	c.setRevision(res.Revision)
 	p := c.startPieces(headerJSON)
 	p.txnResult(txn, &res)
@@ -53,17 +47,66 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
-	if err := c.reserveResult(txn); err != nil {
-		return nil, kv.Result{}, err
-	}
 	command := kv.Command{Op: kv.OpTxn, Txn: txn}
 	// Storing the results of clients that can only read would add entries to the log. A write always keeps its
 	// idempotency key, because this member may not know yet that the client has been granted write access.
 	if !command.ReadOnly() || c.req.CanWrite() {
 		command.IdempotencyKey = c.idempotencyKey(*buf)
 	}
+
+	var res kv.Result
+	if command.ReadOnly() {
+		err = c.readReserved(func() (err error) {
+			res, err = c.readTxn(command)
+			return err
+		})
+		return txn, res, err
+	}
+	if err := c.reserveResult(txn); err != nil {
+		return nil, kv.Result{}, err
+	}
+	res, err = c.execute(command)
+	if err != nil {
+		return nil, kv.Result{}, err
+	}
+	c.countResponse(txnBytes(&res))
+	return txn, res, nil
+}
+
+// readTxn executes a read-only transaction within readReserved.
+func (c *Call) readTxn(command kv.Command) (kv.Result, error) {
+	n, err := c.txnMemory(command.Txn)
+	if err != nil {
+		return kv.Result{}, err
+	}
+	if err := c.coverResponse(n); err != nil {
+		return kv.Result{}, err
+	}
 	res, err := c.execute(command)
-	return txn, res, err
+	if err != nil {
+		return kv.Result{}, err
+	}
+	if err := c.coverResponse(n + txnBytes(&res)); err != nil {
+		return kv.Result{}, err
+	}
+	return res, nil
+}
+
+// txnBytes returns the size of the entries that a transaction has returned.
+func txnBytes(res *kv.Result) (n int64) {
+	for i := range res.Txn.Ops {
+		n += entriesBytes(res.Txn.Ops[i].Items)
+	}
+	return n
+}
+
+// txnMemory is like frontend.Request.TxnMemory, but returns 0 if the transaction is too small to need an estimate.
+func (c *Call) txnMemory(txn *kv.Txn) (int64, error) {
+	cost := txn.Cost()
+	if cost.Low() {
+		return 0, nil
+	}
+	return c.req.TxnMemory(c.api.backend, cost)
 }
 
 // reserveResult reserves the memory for the entries that a transaction will return, without their values.
@@ -76,11 +119,7 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 		return c.responseLimitError()
 	}
 
-	cost := txn.Cost()
-	if cost.Low() {
-		return nil
-	}
-	n, err := c.req.TxnMemory(c.api.backend, cost)
+	n, err := c.txnMemory(txn)
 	if err != nil {
 		return err
 	}

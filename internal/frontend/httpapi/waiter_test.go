@@ -2,10 +2,13 @@ package httpapi
 
 import (
 	"net/http"
+	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -52,5 +55,60 @@ func TestWaitersLeaveRoom(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// Reads wait for memory and are then served. They are refused before they keep a client from renewing or writing.
+func TestLeasesSurviveBurstOfReads(t *testing.T) {
+	for _, read := range []struct{ method, target, body string }{
+		{"GET", "/v1/kv", ""},
+		{"GET", "/k", ""},
+		{"GET", "/v1/kv/k?revision=1", ""},
+		{"GET", "/v1/kv/k?history=1", ""},
+		{"POST", "/v1/txn", `{"then":[{"get":{"prefix":"k"}}]}`},
+	} {
+		t.Run(read.target, func(t *testing.T) {
+			l := testLimits()
+			l.DefaultTimeout = poll.Timeout
+			l.MaxConns = 32
+			h, b := newReferenceAPI(t, l)
+			b.do(put("k", strings.Repeat("v", 2*smallResponse)), kv.Command{Op: kv.OpGrant, TTL: time.Hour})
+			addr := serveTest(t, h)
+			send := func(method, target, body string) int {
+				resp, err := http.DefaultClient.Do(requestTo(t, method, addr, target, strings.NewReader(body)))
+				if err != nil {
+					t.Error(err)
+					return 0
+				}
+				defer resp.Body.Close()
+				return resp.StatusCode
+			}
+			budget := &l.Memory.Responses
+			budget.Force("", budget.Limit)
+
+			ended := make(chan int, l.MaxConns+1)
+			for sent := 1; len(ended) == 0; sent++ {
+				go func() { ended <- send(read.method, read.target, read.body) }()
+				poll.Until(t, "the read to wait or end", func() bool { return budget.WaitingClaims()+len(ended) == sent })
+			}
+			waiting := budget.WaitingClaims()
+			if status := <-ended; status != http.StatusTooManyRequests || waiting != 28 {
+				t.Errorf("status %d after %d waiting reads, want 429 after 28", status, waiting)
+			}
+			if status := send("PUT", "/v1/leases/1", ""); status != http.StatusOK {
+				t.Errorf("the renewal returned %d, want 200", status)
+			}
+			if status := send("PUT", "/v1/kv/other", ""); status != http.StatusCreated {
+				t.Errorf("the write returned %d, want 201", status)
+			}
+
+			budget.Release("", budget.Limit)
+			for range waiting {
+				if status := <-ended; status != http.StatusOK {
+					t.Errorf("a waiting read returned %d, want 200", status)
+				}
+			}
+			poll.Until(t, "the memory to be released", func() bool { return budget.Used() == 0 })
+		})
 	}
 }

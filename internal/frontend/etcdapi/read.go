@@ -1,0 +1,123 @@
+package etcdapi
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/fairshare"
+)
+
+// readClaims is the memory of a call that only reads; see readReserved. Only the call's handler uses it.
+type readClaims struct {
+	result      fairshare.Claim // in Memory.Results
+	resultBytes int64           // what the current run has asked for; a transaction can have several results
+	response    fairshare.Claim // until takeReply, or the end of the call
+}
+
+// isRead reports whether a unary request reads data and changes nothing, so that its handler can run again.
+func isRead(request any) bool {
+	switch r := request.(type) {
+	case *pb.RangeRequest, *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest:
+		return true
+	case *pb.TxnRequest:
+		return !slices.ContainsFunc(r.Success, mayWrite) && !slices.ContainsFunc(r.Failure, mayWrite)
+	}
+	return false
+}
+
+func mayWrite(op *pb.RequestOp) bool {
+	if nested := op.GetRequestTxn(); nested != nil {
+		return !isRead(nested)
+	}
+	return op.GetRequestRange() == nil
+}
+
+// readReserved calls read, and returns its response and the response's encoded size, with the memory to send it. If
+// there is no memory for the result or for the response, it drops the result, waits, and calls read again. It returns
+// errs.Overloaded if the call may not wait, or has waited for the request timeout.
+//
+// A read may wait for its result while its response is reserved, but never the other way around. So reads cannot
+// deadlock.
+func (s *Server) readReserved(ctx context.Context, read func() (any, error)) (proto.Message, int, error) {
+	call := callOf(ctx)
+	call.reads = true
+	claims := &call.claims
+	var deadline time.Time // zero until the first wait
+	for {
+		claims.resultBytes = 0
+		resp, err := read()
+		missing := &claims.result
+		if err == nil {
+			message := resp.(proto.Message)
+			size := proto.Size(message)
+			if s.coverResponse(call, int64(size)) {
+				return message, size, nil
+			}
+			claims.result.Release()
+			missing = &claims.response
+		}
+		if !missing.MustWait() {
+			return nil, 0, err
+		}
+
+		if deadline.IsZero() {
+			if !s.readMayWait(ctx) {
+				return nil, 0, errs.Overloaded
+			}
+			deadline = time.Now().Add(s.limits.DefaultTimeout)
+		}
+		limited, cancel := context.WithDeadline(ctx, deadline)
+		err = missing.Wait(limited)
+		cancel()
+		if err != nil {
+			return nil, 0, err
+		}
+	}
+}
+
+// readMayWait is like mayWait, but also considers the memory that a large request holds.
+func (s *Server) readMayWait(ctx context.Context) bool {
+	call := callOf(ctx)
+	large := call.largeMessage || call.bodyBytes > 0
+	if large && !s.limits.Memory.Requests.MayWait(call.principal) {
+		return false
+	}
+	return s.mayWait(ctx, call.principal)
+}
+
+// coverResponse reserves the memory for a read's response of size bytes, and reports whether this was possible.
+func (s *Server) coverResponse(call *call, size int64) bool {
+	memory := s.limits.Memory
+	claim := &call.claims.response
+	switch {
+	case call.json:
+		n := textFactor * size
+		return n <= smallResponse || claim.Cover(&memory.Responses, call.principal, n)
+	case size <= tinyResponse:
+		return true // it is part of callBytes
+	case size <= smallResponse:
+		return claim.Cover(&memory.SmallReads, call.principal, size+messageBytes)
+	}
+	return claim.Cover(&memory.Responses, call.principal, size+messageBytes)
+}
+
+// takeReply returns a reply of n bytes that owns the reservation from readReserved, or nil if there is none.
+func (s *Server) takeReply(ctx context.Context, m proto.Message, n int) *reply {
+	call := callOf(ctx)
+	if !call.reads {
+		return nil
+	}
+	budget, held := call.claims.response.Take()
+	if held == 0 {
+		return nil
+	}
+	r := &reply{message: m, conn: connOf(ctx), from: share{budget, call.principal}, size: int64(n) + messageBytes}
+	budget.Force(call.principal, r.size-held) // the data may have shrunk, and RangeStream adds a few bytes
+	s.releaseResults(ctx)
+	return r
+}

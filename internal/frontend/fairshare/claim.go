@@ -1,0 +1,167 @@
+package fairshare
+
+import (
+	"context"
+	"math/bits"
+	"sync"
+
+	"pontoon/internal/base/errs"
+)
+
+// Claim is the reservation of a read, whose size is known only once it has run. If Cover fails, the read drops its
+// result, calls Wait, and runs again. So a waiting read holds no data.
+//
+// Claims leave an eighth of the budget to requests that cannot run again, such as writes and watches. The zero Claim
+// has reserved nothing. A Claim is not safe for concurrent use.
+type Claim struct {
+	budget    *Budget
+	principal string
+	held      int64 // bytes that are reserved
+	wanted    int64 // bytes that Cover could not reserve; if it is not zero, held is zero
+	awaited   int64 // the part of held that Wait has reserved
+}
+
+// Cover raises the reservation to n bytes of b without waiting, and reports whether this was possible. If not, nothing
+// remains reserved. The principal must be the same in all calls.
+func (c *Claim) Cover(b *Budget, principal string, n int64) bool {
+	if b != c.budget {
+		c.Release()
+	}
+	c.budget = b
+	c.principal = principal
+	if n <= c.held {
+		return true
+	}
+	if !c.grow(n) {
+		c.Release()
+		c.wanted = n
+		return false
+	}
+	c.held = n
+	c.wanted = 0
+	return true
+}
+
+// grow reserves the difference between n and c.held, and reports whether this was possible.
+func (c *Claim) grow(n int64) bool {
+	b := c.budget
+	if n <= c.awaited+c.awaited/8 { // Otherwise, a read of steadily growing data would lose its turn every time.
+		b.Force(c.principal, n-c.held)
+		return true
+	}
+	if c.held == 0 && b.queues.has(queueFor(c.principal, n)) {
+		return false
+	}
+	return b.tryReserve(c.principal, n-c.held, c.spare())
+}
+
+// spare returns the number of bytes that claims leave free.
+func (c *Claim) spare() int64 { return c.budget.Limit / 8 }
+
+// MustWait reports whether Cover has failed, and neither Wait nor Release has been called since.
+func (c *Claim) MustWait() bool { return c.wanted > 0 }
+
+// Wait reserves what Cover could not. It returns errs.Overloaded if ctx ends first. The caller limits the number of
+// waiting reads; see MayWait.
+func (c *Claim) Wait(ctx context.Context) error {
+	n := c.wanted
+	c.wanted = 0
+	key := queueFor(c.principal, n)
+	turn := c.budget.queues.join(key)
+	defer c.budget.queues.leave(key)
+	select {
+	case turn <- struct{}{}:
+		defer func() { <-turn }()
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil {
+		return errs.Overloaded
+	}
+
+	if err := c.budget.reserve(ctx, c.principal, n, c.spare()); err != nil {
+		return err
+	}
+	c.held = n
+	c.awaited = n
+	return nil
+}
+
+// Take empties the claim, and returns its n reserved bytes, which the caller must release in b.
+func (c *Claim) Take() (b *Budget, n int64) {
+	n = c.held
+	*c = Claim{budget: c.budget, principal: c.principal}
+	return c.budget, n
+}
+
+// Release ends the reservation, if there is one.
+func (c *Claim) Release() {
+	b, n := c.Take()
+	if n > 0 {
+		b.Release(c.principal, n)
+	}
+}
+
+// claimQueues serves waiting claims in the order of their arrival. Only the first claim in a queue tries to reserve
+// memory, so a release does not wake thousands of goroutines.
+type claimQueues struct {
+	mu struct {
+		sync.Mutex
+		byKey map[queueKey]*claimQueue // no queue is empty
+	}
+}
+
+// queueKey selects a queue. A claim waits neither behind another token, whose share may be used up, nor behind a claim
+// of more than twice its size, which may need the whole budget.
+type queueKey struct {
+	principal string
+	sizeBits  int
+}
+
+func queueFor(principal string, n int64) queueKey { return queueKey{principal, bits.Len64(uint64(n))} }
+
+type claimQueue struct {
+	turn   chan struct{} // a semaphore with one slot, which the first claim holds
+	length int
+}
+
+func (q *claimQueues) has(key queueKey) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.mu.byKey[key] != nil
+}
+
+// join counts a claim until leave is called, and returns the queue's semaphore.
+func (q *claimQueues) join(key queueKey) chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.mu.byKey == nil {
+		q.mu.byKey = map[queueKey]*claimQueue{}
+	}
+	queue := q.mu.byKey[key]
+	if queue == nil {
+		queue = &claimQueue{turn: make(chan struct{}, 1)}
+		q.mu.byKey[key] = queue
+	}
+	queue.length++
+	return queue.turn
+}
+
+func (q *claimQueues) leave(key queueKey) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	queue := q.mu.byKey[key]
+	queue.length--
+	if queue.length == 0 {
+		delete(q.mu.byKey, key)
+	}
+}
+
+// WaitingClaims returns the number of claims that are waiting for this budget.
+func (b *Budget) WaitingClaims() (n int) {
+	b.queues.mu.Lock()
+	defer b.queues.mu.Unlock()
+	for _, queue := range b.queues.mu.byKey {
+		n += queue.length
+	}
+	return n
+}

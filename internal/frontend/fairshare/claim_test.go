@@ -1,0 +1,70 @@
+package fairshare
+
+import (
+	"testing"
+	"testing/synctest"
+)
+
+// Claims are served in order. They delay neither much smaller claims nor writes.
+func TestClaimsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const claims, size = 20, 200
+		b := &Budget{Limit: 8000}
+		b.Force("", 6850) // 150 bytes remain for claims
+		served := make(chan int, claims)
+		for i := range claims {
+			var c Claim
+			if c.Cover(b, "", size) {
+				t.Fatal("a claim got part of the last eighth, want it to wait")
+			}
+			go func() {
+				if err := c.Wait(t.Context()); err != nil {
+					t.Errorf("claim %d: %v, want no error", i, err)
+				}
+				served <- i
+				c.Release()
+			}()
+			synctest.Wait()
+		}
+
+		var late Claim
+		if late.Cover(b, "", 140) {
+			t.Error("a claim of similar size overtook the queue, want it to wait")
+		}
+		if !late.Cover(b, "", 50) {
+			t.Error("a small claim was refused, want it to overtake the queue")
+		}
+		late.Release()
+		if !b.TryReserve("", 1000) {
+			t.Fatal("a write was refused, want it to get the last eighth")
+		}
+
+		b.Release("", 1050) // enough for one claim at a time
+		for want := range claims {
+			if got := <-served; got != want {
+				t.Errorf("claim %d was served, want claim %d", got, want)
+			}
+		}
+	})
+}
+
+// A read keeps its turn if its data has grown a little during the wait.
+func TestClaimGrowsAfterWait(t *testing.T) {
+	b := &Budget{Limit: 8000}
+	b.Force("", 7000)
+	var c Claim
+	c.Cover(b, "", 800)
+	b.Release("", 800)
+	if err := c.Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if !c.Cover(b, "", 900) {
+		t.Error("growth by an eighth was refused, want it to succeed")
+	}
+	if c.Cover(b, "", 901) {
+		t.Error("further growth succeeded, want it to be refused")
+	}
+	if used := b.Used(); used != 6200 {
+		t.Errorf("%d bytes are reserved after the refusal, want only the 6200 of others", used)
+	}
+}
