@@ -39,7 +39,8 @@ func mayWrite(op *pb.RequestOp) bool {
 
 // readReserved calls read, and returns its response and the response's encoded size, with the memory to send it. If
 // there is no memory for the result or for the response, it drops the result, waits, and calls read again. It returns
-// errs.Overloaded if the call may not wait, or has waited for the request timeout.
+// errs.Overloaded if the call may not wait, or if the client's deadline or Limits.MaxTimeout ends the wait. The request
+// timeout would be too short for a large burst, and etcd's clients cannot raise it.
 //
 // A read may wait for its result while its response is reserved, but never the other way around. So reads cannot
 // deadlock.
@@ -69,7 +70,7 @@ func (s *Server) readReserved(ctx context.Context, read func() (any, error)) (pr
 			if !s.readMayWait(ctx) {
 				return nil, 0, errs.Overloaded
 			}
-			deadline = time.Now().Add(s.limits.DefaultTimeout)
+			deadline = time.Now().Add(s.limits.MaxTimeout)
 		}
 		limited, cancel := context.WithDeadline(ctx, deadline)
 		err = missing.Wait(limited)

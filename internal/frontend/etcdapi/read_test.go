@@ -153,10 +153,10 @@ func TestLeasesSurviveBurstOfReads(t *testing.T) {
 	}
 }
 
-// A wait for memory ends at the request timeout. A transaction that writes never runs twice.
+// A wait for memory ends at the maximum timeout. A transaction that writes never runs twice.
 func TestOnlyReadsRunAgain(t *testing.T) {
 	n := newTestNode()
-	n.startAs(t, n, func(l *frontend.Limits) { l.DefaultTimeout = time.Second })
+	n.startAs(t, n, func(l *frontend.Limits) { l.MaxTimeout = 100 * time.Millisecond })
 	n.put(t, "large", strings.Repeat("v", smallResponse))
 	c := n.dial(t, clientv3.Config{})
 	budget := &n.server.limits.Memory.Responses
