@@ -488,11 +488,5 @@ func TestLittleMemoryLimitsBuffers(t *testing.T) {
 		if !w.IsDropped() || size < 6<<20 {
 			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsDropped())
 		}
-		for range 16384 {
-			_, _, _, err = n.store.Subscribe(watch.Filter{}, false)
-		}
-		if !errors.Is(err, errs.TooManyWatches) {
-			t.Errorf("watch 16385: %v", err)
-		}
 	})
 }

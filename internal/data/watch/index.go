@@ -3,6 +3,7 @@ package watch
 import (
 	"slices"
 	"sort"
+	"strings"
 
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
@@ -12,7 +13,8 @@ import (
 //
 // The events of a revision are sorted by key, so each term matches a contiguous range of them. Publish first finds
 // this range for each term. This takes one map lookup per event for keys, one per event and prefix length for
-// prefixes, and two binary searches per span. Only then does it look at watchers.
+// prefixes, and two binary searches per span whose stem is a prefix of an event's key. Only then does it look at
+// watchers.
 //
 // All watchers of a term share one message, so m events under a prefix with n watchers cost m+n steps, not m·n. Two
 // kinds of watchers need a message of their own, which costs up to m steps each: those with several matching terms,
@@ -32,6 +34,19 @@ type term struct {
 	message  Message
 }
 
+// stem returns a prefix that all keys of a prefix or a span have. For a span, it is the common prefix of both bounds.
+func (t *term) stem() string {
+	start, end := t.keys.Start, t.keys.End
+	if t.kind == termPrefix {
+		return start
+	}
+	n := 0
+	for n < min(len(start), len(end)) && start[n] == end[n] {
+		n++
+	}
+	return start[:n]
+}
+
 type termKind uint8
 
 const (
@@ -45,7 +60,8 @@ const (
 type index struct {
 	all      map[*Watcher]bool
 	terms    [termKinds]map[record.Span]*term
-	prefixes []int // number of prefixes by their length
+	spans    map[string]map[*term]bool // the terms of kind termSpan, by their stem
+	prefixes []int                     // number of prefixes and spans by the length of their stem
 
 	// Used while a revision is published. The slices keep their capacity.
 	events   []history.Event
@@ -57,6 +73,7 @@ type index struct {
 func (x *index) add(w *Watcher, f *Filter) {
 	if x.all == nil {
 		x.all = map[*Watcher]bool{}
+		x.spans = map[string]map[*term]bool{}
 		for kind := range x.terms {
 			x.terms[kind] = map[record.Span]*term{}
 		}
@@ -71,7 +88,7 @@ func (x *index) add(w *Watcher, f *Filter) {
 func (x *index) join(w *Watcher, keys record.Span) {
 	kind := termSpan
 	id := keys
-	switch keys { // match checks every span, so use a key or a prefix if it means the same
+	switch keys { // spans cost more, so use a key or a prefix if it means the same
 	case record.SingleKey(keys.Start):
 		kind = termKey
 		id.End = ""
@@ -84,7 +101,7 @@ func (x *index) join(w *Watcher, keys record.Span) {
 	if t == nil {
 		t = &term{kind: kind, keys: keys, id: id, watchers: map[*Watcher]bool{}}
 		x.terms[kind][id] = t
-		x.countPrefix(t, 1)
+		x.addStem(t)
 	}
 	if !t.watchers[w] {
 		t.watchers[w] = true
@@ -92,16 +109,35 @@ func (x *index) join(w *Watcher, keys record.Span) {
 	}
 }
 
-// countPrefix adds n to the number of prefixes that are as long as t, if t is one.
-func (x *index) countPrefix(t *term, n int) {
-	if t.kind != termPrefix {
+// addStem makes match look for the stem of a new term.
+func (x *index) addStem(t *term) {
+	if t.kind == termKey {
 		return
 	}
-	size := len(t.keys.Start)
-	if missing := size + 1 - len(x.prefixes); missing > 0 {
+	stem := t.stem()
+	if missing := len(stem) + 1 - len(x.prefixes); missing > 0 {
 		x.prefixes = append(x.prefixes, make([]int, missing)...)
 	}
-	x.prefixes[size] += n
+	x.prefixes[len(stem)]++
+	if t.kind == termSpan {
+		if x.spans[stem] == nil {
+			x.spans[strings.Clone(stem)] = map[*term]bool{} // the entry can outlive t and its keys
+		}
+		x.spans[stem][t] = true
+	}
+}
+
+// removeStem undoes addStem.
+func (x *index) removeStem(t *term) {
+	if t.kind == termKey {
+		return
+	}
+	stem := t.stem()
+	x.prefixes[len(stem)]--
+	delete(x.spans[stem], t)
+	if len(x.spans[stem]) == 0 {
+		delete(x.spans, stem)
+	}
 }
 
 // remove removes w from all its terms, and terms that have no watchers left.
@@ -110,7 +146,7 @@ func (x *index) remove(w *Watcher) {
 		delete(t.watchers, w)
 		if len(t.watchers) == 0 {
 			delete(x.terms[t.kind], t.id)
-			x.countPrefix(t, -1)
+			x.removeStem(t)
 		}
 	}
 	w.terms = nil
@@ -129,18 +165,14 @@ func (x *index) match(events []history.Event) []*Watcher {
 		x.touch(x.terms[termKey][record.Span{Start: key}], i, i+1)
 		longest := min(len(key), len(x.prefixes)-1)
 		for n, count := range x.prefixes[:longest+1] {
-			if count > 0 {
-				x.touch(x.terms[termPrefix][record.Span{Start: key[:n]}], i, i+1)
+			if count == 0 {
+				continue
 			}
-		}
-	}
-
-	for _, t := range x.terms[termSpan] {
-		from := sort.Search(len(events), func(i int) bool { return events[i].Entry.Key >= t.keys.Start })
-		rest := events[from:]
-		count := sort.Search(len(rest), func(i int) bool { return !t.keys.Contains(rest[i].Entry.Key) })
-		if count > 0 {
-			x.touch(t, from, from+count)
+			stem := key[:n]
+			x.touch(x.terms[termPrefix][record.Span{Start: stem}], i, i+1)
+			if i == 0 || !strings.HasPrefix(events[i-1].Entry.Key, stem) { // once for each stem
+				x.touchSpans(stem)
+			}
 		}
 	}
 
@@ -153,6 +185,18 @@ func (x *index) match(events []history.Event) []*Watcher {
 		}
 	}
 	return x.watchers
+}
+
+// touchSpans finds the matching events for each span with this stem.
+func (x *index) touchSpans(stem string) {
+	for t := range x.spans[stem] {
+		from := sort.Search(len(x.events), func(i int) bool { return x.events[i].Entry.Key >= t.keys.Start })
+		rest := x.events[from:]
+		count := sort.Search(len(rest), func(i int) bool { return !t.keys.Contains(rest[i].Entry.Key) })
+		if count > 0 {
+			x.touch(t, from, from+count)
+		}
+	}
 }
 
 // touch records that t, unless it is nil, matches events[from:to], in addition to earlier events.
@@ -174,9 +218,10 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 	if len(w.matched) == 1 {
 		t := w.matched[0]
 		if t.message.events == nil {
-			t.message = newMessage(revision, x.eventRange(t.from, t.to))
+			t.message = x.newMessage(revision, x.eventRange(t.from, t.to))
 		}
 		m = t.message
+		t.message.copied = 0 // the other watchers share the copy
 	} else {
 		var events []history.Event
 		for i := range x.events {
@@ -184,7 +229,7 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 				events = append(events, x.events[i])
 			}
 		}
-		m = newMessage(revision, events)
+		m = x.newMessage(revision, events)
 	}
 
 	if !w.noPuts && !w.noDeletes {
@@ -199,11 +244,14 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 	if !slices.ContainsFunc(m.events, unwanted) {
 		return m
 	}
-	return newMessage(revision, slices.DeleteFunc(slices.Clone(m.events), unwanted))
+	return x.newMessage(revision, slices.DeleteFunc(slices.Clone(m.events), unwanted))
 }
 
-func newMessage(revision int64, events []history.Event) Message {
+func (x *index) newMessage(revision int64, events []history.Event) Message {
 	m := Message{Revision: revision, events: events}
+	if len(events) > 0 && &events[0] != &x.events[0] {
+		m.copied = int64(cap(events)) * eventBytes
+	}
 	for i := range events {
 		e := &events[i]
 		m.size += eventBytes + int64(len(e.Entry.Key)+len(e.Entry.Value)+len(e.Prev.Key)+len(e.Prev.Value))

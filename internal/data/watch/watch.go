@@ -80,7 +80,12 @@ type Message struct {
 	events   []history.Event
 	large    []history.Changes // replaces events in a large revision; see publishLarge
 	size     int64             // the size of events in bytes, which counts against the limit of a queue
+	copied   int64             // the bytes of events that were copied for this message; a shared copy counts once
 }
+
+// overhead returns the bytes that a queue needs for m, without what it shares with other queues. A queue's capacity can
+// be twice its length.
+func (m *Message) overhead() int64 { return 2*int64(unsafe.Sizeof(*m)) + m.copied }
 
 // Events returns the events of the messages, in order. The caller must not modify them.
 func Events(messages ...Message) iter.Seq[*history.Event] {
@@ -102,15 +107,16 @@ func Events(messages ...Message) iter.Seq[*history.Event] {
 	}
 }
 
-// Hub has all watchers. The zero Hub is ready to use and does not limit their number. All methods may be called from
-// any goroutine, but Publish, PublishHistory, Skip and Lost only from one at a time.
+// Hub has all watchers. The zero Hub is ready to use. All methods may be called from any goroutine, but Publish,
+// PublishHistory, Skip and Lost only from one at a time.
 type Hub struct {
-	// limits must be set before the first use. Zero means no limit for watchers, and the default for all others.
+	// limits must be set before the first use. Zero means no limit for backlog, and the default for all others.
 	limits struct {
-		watchers, messages int
-		bytes, largest     int64
+		messages                int
+		bytes, largest, backlog int64
 	}
-	open atomic.Int64 // watchers that are not closed; written while holding mu
+	backlog atomic.Int64 // the sum of Message.overhead over all queues
+	open    atomic.Int64 // watchers that are not closed; written while holding mu
 	// published is the newest revision that was published, or that no watcher wanted. It is written while holding mu,
 	// and never decreases. A reader that loads it and then finds its queue empty has received all its events up to
 	// it.
@@ -124,8 +130,16 @@ type Hub struct {
 	kept kept
 }
 
-// SetLimit limits the number of watchers. Call it before the first Add.
-func (h *Hub) SetLimit(watchers int) { h.limits.watchers = watchers }
+// SetBacklog limits the memory of all queues together, in bytes, without the events that they share. While the limit is
+// exceeded, a watcher that needs more than an equal share of it is dropped, and its queue is freed. The other watchers
+// continue, so the total can reach about twice the limit. Call SetBacklog before the first Add.
+func (h *Hub) SetBacklog(bytes int64) { h.limits.backlog = bytes }
+
+// exceedsBacklog reports whether a queue with this overhead must be freed; see SetBacklog.
+func (h *Hub) exceedsBacklog(overhead int64) bool {
+	limit := h.limits.backlog
+	return limit > 0 && h.backlog.Load() > limit && overhead*h.open.Load() > limit
+}
 
 // SetQueue limits the queue of each watcher: the number of messages, and their size in bytes. A single message may be
 // larger. Call it before the first Add.
@@ -155,15 +169,12 @@ func (h *Hub) Len() int { return int(h.open.Load()) }
 // the watcher then ignores earlier ones. If the publisher is ahead, the watcher has missed events, so it is dropped
 // immediately.
 //
-// The error is errs.TooManyWatches or, if the hub is closed, errs.Stopping.
+// The error is errs.Stopping if the hub is closed.
 func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch {
-	case h.mu.closed:
+	if h.mu.closed {
 		return nil, errs.Stopping
-	case h.limits.watchers > 0 && h.Len() >= h.limits.watchers:
-		return nil, errs.TooManyWatches
 	}
 
 	w := &Watcher{hub: h, after: after, noPuts: f.NoPuts, noDeletes: f.NoDeletes, wake: make(chan struct{}, 1)}

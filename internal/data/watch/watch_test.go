@@ -154,7 +154,7 @@ func TestFilter(t *testing.T) {
 func checkEmpty(t tester, h *Hub) {
 	t.Helper()
 	x := &h.mu.index
-	n := len(x.all) + len(x.terms[termKey]) + len(x.terms[termPrefix]) + len(x.terms[termSpan])
+	n := len(x.all) + len(x.terms[termKey]) + len(x.terms[termPrefix]) + len(x.terms[termSpan]) + len(x.spans)
 	if n != 0 || h.Len() != 0 {
 		t.Errorf("the index has %d terms and watchers, and %d watchers are open; want none", n, h.Len())
 	}
@@ -373,12 +373,8 @@ func TestQueueCountsBytes(t *testing.T) {
 func TestLostAndClose(t *testing.T) {
 	all := Filter{Spans: []record.Span{record.Prefix("")}}
 	h := &Hub{}
-	h.SetLimit(2)
 	ended := 0
 	behind, ahead := add(t, h, all, 0), add(t, h, all, 9)
-	if _, err := h.Add(all, 0); !errors.Is(err, errs.TooManyWatches) {
-		t.Errorf("third watcher: %v", err)
-	}
 	behind.OnEnd(func() { ended++ })
 	publish(h, 4, "a")
 	h.Lost()
@@ -536,5 +532,39 @@ func TestSpansOfKeysAndPrefixesAreIndexed(t *testing.T) {
 		if got := len(h.mu.terms[kind]); got != want {
 			t.Errorf("%d terms of kind %d, want %d", got, kind, want)
 		}
+	}
+}
+
+// Unread queues are freed when they exceed their common limit. A watcher that keeps up is not affected.
+func TestBacklogIsBounded(t *testing.T) {
+	const limit = 64 << 10
+	h := &Hub{}
+	h.SetBacklog(limit)
+	f := Filter{Spans: []record.Span{record.SingleKey("a")}}
+	reader := add(t, h, f, 0)
+	var unread []*Watcher
+	for range 100 {
+		unread = append(unread, add(t, h, f, 0))
+	}
+	for revision := int64(1); revision <= 1000; revision++ {
+		publish(h, revision, "a", "b")
+		if got := h.backlog.Load(); got > 2*limit {
+			t.Fatalf("the queues use %d bytes, want at most %d", got, 2*limit)
+		}
+		_, st := takeAll(reader, 1)
+		if st.Dropped {
+			t.Fatalf("the reader was dropped at revision %d, want it to continue", revision)
+		}
+	}
+	for _, w := range unread {
+		got, st := takeAll(w, 1)
+		if got != "" || st != (Status{Dropped: true}) {
+			t.Fatalf("an unread watcher has %q and %+v, want it to resume from the start", got, st)
+		}
+	}
+	publish(h, 1001, "a")
+	reader.Close()
+	if got := h.backlog.Load(); got != 0 {
+		t.Errorf("empty queues use %d bytes, want 0", got)
 	}
 }

@@ -10,7 +10,7 @@ import (
 // for concurrent use.
 //
 // A watcher ends when it is dropped, because its queue was full or revisions were lost, or when the hub closes. In both
-// cases the reader can still take the queued messages.
+// cases the reader can still take the queued messages, unless they were freed because of Hub.SetBacklog.
 type Watcher struct {
 	hub               *Hub
 	after             int64 // the watcher ignores revisions up to this one
@@ -24,6 +24,7 @@ type Watcher struct {
 		sync.Mutex
 		queue     []Message
 		bytes     int64 // the size of the queue, without large revisions
+		overhead  int64 // the part of Hub.backlog that belongs to this queue
 		large     int   // number of large revisions in the queue
 		delivered int64 // see Status.Delivered
 		resume    int64 // if the watcher is dropped, events after this revision are missing
@@ -57,13 +58,16 @@ func (w *Watcher) Take(dst []Message) (int, Status) {
 
 	q := &w.mu
 	n := copy(dst, q.queue)
+	var overhead int64
 	for i := range dst[:n] {
+		overhead += dst[i].overhead()
 		q.bytes -= dst[i].size
 		if dst[i].large != nil {
 			q.large--
 		}
 		q.delivered = dst[i].Revision
 	}
+	w.addOverhead(-overhead)
 	clear(q.queue[:n])
 	q.queue = q.queue[n:]
 	if len(q.queue) > 0 {
@@ -114,8 +118,7 @@ func (w *Watcher) Close() {
 	removed := w.mu.removed
 	w.mu.removed = true
 	w.mu.onEnd = nil
-	w.mu.queue = nil
-	w.mu.bytes = 0
+	w.freeQueue()
 	w.mu.Unlock()
 	if removed {
 		return
@@ -150,12 +153,32 @@ func (w *Watcher) enqueue(m Message) bool {
 	}
 
 	q.queue = append(q.queue, m)
+	w.addOverhead(m.overhead())
 	q.bytes += m.size
 	if m.large != nil {
 		q.large++
 	}
+	if w.hub.exceedsBacklog(q.overhead) {
+		q.dropped = true
+		q.resume = q.queue[0].Revision - 1
+		w.freeQueue()
+	}
 	w.signal()
-	return true
+	return !q.dropped
+}
+
+// addOverhead counts n more bytes for the queue. The caller holds the lock of w.
+func (w *Watcher) addOverhead(n int64) {
+	w.mu.overhead += n
+	w.hub.backlog.Add(n)
+}
+
+// freeQueue discards all messages. The caller holds the lock of w.
+func (w *Watcher) freeQueue() {
+	w.addOverhead(-w.mu.overhead)
+	w.mu.queue = nil
+	w.mu.bytes = 0
+	w.mu.large = 0
 }
 
 // end ends the watcher, because the hub closes or because events after resume are missing. The caller must call

@@ -62,7 +62,7 @@ type Access struct {
 
 	// These are shared by both APIs.
 	InFlight fairshare.Slots // requests that are waiting on the store (see Caller.Acquire)
-	Watches  fairshare.Slots // watches and long polls
+	Watches  fairshare.Slots // watches and long polls of the HTTP API
 
 	AuditDropped atomic.Int64 // lines that could not be written to Audit
 

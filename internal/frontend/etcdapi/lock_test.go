@@ -44,7 +44,7 @@ func TestLockService(t *testing.T) {
 	if body := <-second; !strings.Contains(body, `"key":"`) {
 		t.Error(body)
 	}
-	poll.Until(t, "no waiting calls", func() bool { return n.server.access.Watches.Used.Load() == 0 })
+	poll.Until(t, "no waiting calls", func() bool { return n.server.limits.Memory.Streams.Used() == 0 })
 }
 
 // A lock belongs to the lease that the client names, so it is released when that lease ends.

@@ -13,6 +13,8 @@ import (
 	"pontoon/internal/data/watch"
 )
 
+const observerBytes = 8 << 10 // memory for the watcher and goroutines of Observe, in addition to its call
+
 // Leader returns the current leader of an election.
 func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
 	oldest, err := s.oldestKey(ctx, candidatesFor(r.Name))
@@ -51,10 +53,10 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 	if err != nil {
 		return err
 	}
-	if !s.mayWait(ctx, c.Principal()) || !s.acquireWatch(c.Principal(), watchBytes) {
+	if !s.mayWait(ctx, c.Principal()) || !s.acquireWatch(c.Principal(), observerBytes) {
 		return errs.TooManyWatches
 	}
-	defer s.releaseWatch(c.Principal(), watchBytes)
+	defer s.releaseWatch(c.Principal(), observerBytes)
 
 	ctx, stop := c.UntilRevoked(ctx, nil)
 	defer stop()

@@ -147,7 +147,7 @@ func TestProgressOnlyWhenIdle(t *testing.T) {
 	w.want("0@2")
 }
 
-// Watches that are canceled or rejected release their slots and memory. Their IDs are not reused.
+// Watches that are canceled or rejected release their memory. Their IDs are not reused.
 func TestEndedWatchesAreReleased(t *testing.T) {
 	n := serve(t)
 	ctx, leave := context.WithCancel(directCall(t))
@@ -156,12 +156,10 @@ func TestEndedWatchesAreReleased(t *testing.T) {
 	tooMany := fmt.Sprintf("canceled 0 %q", rpctypes.ErrGRPCRequestTooManyRequests)
 	n.put(t, "a", "2", "a", "3")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
-	n.Hub.SetLimit(1)
 	w.open(`key: "a" start_revision: 2`)
 	w.want("0@3 created", fmt.Sprintf("0@3 canceled 3 %q", rpctypes.ErrCompacted))
 	w.open(`key: "a"`)
-	w.open(`key: "a"`) // the hub is full
-	w.want("1@3 created", "2@3 created", "2@3 "+tooMany)
+	w.want("1@3 created")
 	w.request("cancel_request {watch_id: 1}")
 	w.request("cancel_request {watch_id: 1}")
 	w.want(`1@3 canceled 0 ""`)
@@ -170,13 +168,13 @@ func TestEndedWatchesAreReleased(t *testing.T) {
 	w.want("-1@3 created " + tooMany)
 	memory.Release("", memory.Limit)
 	w.open(`key: "a"`)
-	w.want("3@3 created")
+	w.want("2@3 created")
 	leave()
 	w.sendEvents() // returns immediately
 	w.open(`key: "a"`)
 	w.want()
-	if slots := n.server.access.Watches.Used.Load(); slots != 0 || n.Hub.Len() != 0 || memory.Used() != 0 {
-		t.Errorf("%d slots, %d watchers and %d bytes are still in use", slots, n.Hub.Len(), memory.Used())
+	if n.Hub.Len() != 0 || memory.Used() != 0 {
+		t.Errorf("%d watchers and %d bytes are still in use", n.Hub.Len(), memory.Used())
 	}
 }
 

@@ -3,7 +3,6 @@ package etcdapi
 import (
 	"context"
 
-	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/fairshare"
 )
 
@@ -23,15 +22,11 @@ func (s *Server) mayWait(ctx context.Context, principal string) bool {
 	return budget.MayWait(budget.principal) && fairshare.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
 }
 
-// acquireWatch reserves a watch slot and n bytes of memory. It reports whether both were available. If so, the caller
-// must release them with releaseWatch.
+// acquireWatch reserves n bytes for a watch or another waiter, and reports whether they were available. If so, the
+// caller must release them with releaseWatch.
 func (s *Server) acquireWatch(principal string, n int64) bool {
 	memory := &s.limits.Memory.Streams
-	if !s.access.Watches.Acquire(principal, access.MaxWatches) {
-		return false
-	}
 	if !memory.TryReserve(principal, n) {
-		s.access.Watches.Release(principal)
 		return false
 	}
 	if !memory.MayWait(principal) { // The HTTP API needs the same budget for all HTTP/2 requests.
@@ -43,5 +38,4 @@ func (s *Server) acquireWatch(principal string, n int64) bool {
 
 func (s *Server) releaseWatch(principal string, n int64) {
 	s.limits.Memory.Streams.Release(principal, n)
-	s.access.Watches.Release(principal)
 }

@@ -36,7 +36,7 @@ const (
 	maxReplays    = 4       // replays that read the history at the same time; more wait
 	queuedPerTurn = 64      // revisions that a watch takes from its queue before other watches can send
 	noWatch       = -1      // the ID that stands for all watches, or for none
-	watchBytes    = 8 << 10 // memory for a watch, in addition to its keys and its queue
+	watchBytes    = 2 << 10 // memory for an idle watch, without its keys; watch.Hub.SetBacklog limits the queues
 )
 
 type watchStream struct {
@@ -61,7 +61,8 @@ type watchStream struct {
 	wake  chan struct{} // holds a value if some watches are ready
 	ready struct {
 		sync.Mutex             // held only briefly, because the hub needs it
-		watches    []*oneWatch // in the order in which they became ready
+		watches    []*oneWatch // in the order in which they became ready, except that release moves the last one
+		first      int         // the position of watches[0]
 	}
 }
 
@@ -77,7 +78,9 @@ type oneWatch struct {
 	memory   int64 // The number of bytes that are reserved in Memory.Streams.
 	quiet    bool  // Nothing was sent since the last progress notification was due.
 
-	ready bool // The watch is in watchStream.ready. Guarded by that queue's lock.
+	// The lock of watchStream.ready guards these fields.
+	ready    bool // The watch is in that queue.
+	position int  // Its index in the queue, plus the number of watches that takeReady has removed.
 }
 
 // started reports whether the watch has reached its start revision. Before that, it must get no progress notification,
@@ -102,15 +105,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	ctx := ws.ctx
 	defer ws.fail(nil) // ends the goroutines; if one is sending, the stream's end stops it
 	go ws.sendEvents()
-	go func() {
-		for {
-			r, err := stream.Recv()
-			if err != nil {
-				return // the context ends with the client; a client that has closed only its sending side still receives events
-			}
-			ws.handle(r)
-		}
-	}()
+	go ws.handleRequests()
 
 	for unavailable == nil {
 		select {
@@ -133,6 +128,29 @@ func (s *Server) newWatchStream(c *frontend.Request, stream pb.Watch_WatchServer
 	ws.mu.message.WatchResponse = &pb.WatchResponse{Header: &pb.ResponseHeader{}}
 	ws.takenEvents = func(yield func(*history.Event) bool) { watch.Events(ws.mu.taken...)(yield) }
 	return ws
+}
+
+// handleRequests returns when the client has left or closed its sending side. In the second case, the client still
+// receives events. But if it has just canceled its last watch, the stream ends: jetcd before 0.8.6 would leave it open.
+//
+// Other streams without watches stay open, because jetcd also closes its side before it retries a refused watch, and an
+// error would end the retries. With the status OK, jetcd would report the end of a watch twice.
+func (ws *watchStream) handleRequests() {
+	canceled := false
+	for {
+		r, err := ws.out.Recv()
+		if err != nil {
+			break // unless it is io.EOF, the context ends too
+		}
+		ws.handle(r)
+		canceled = r.GetCancelRequest() != nil
+	}
+
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if canceled && len(ws.mu.watches) == 0 {
+		ws.fail(rpctypes.ErrGRPCWatchCanceled)
+	}
 }
 
 func (ws *watchStream) handle(r *pb.WatchRequest) {
@@ -257,19 +275,20 @@ func (ws *watchStream) release(w *oneWatch) {
 	w.cursor.Unsubscribe()
 	ws.ready.Lock()
 	if w.ready {
-		ws.ready.watches = slices.DeleteFunc(ws.ready.watches, func(other *oneWatch) bool { return other == w })
+		queue := ws.ready.watches
+		last := len(queue) - 1
+		queue[last].position = w.position
+		queue[w.position-ws.ready.first] = queue[last]
+		ws.ready.watches = slices.Delete(queue, last, last+1)
 	}
 	ws.ready.Unlock()
 	ws.s.releaseWatch(ws.c.Principal(), w.memory)
 }
 
-// releaseAll removes all watches. It first empties the queue of ready watches, which release would search each time.
+// releaseAll removes all watches.
 func (ws *watchStream) releaseAll() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	ws.ready.Lock()
-	ws.ready.watches = nil
-	ws.ready.Unlock()
 	for _, w := range ws.mu.watches {
 		ws.release(w)
 	}
@@ -330,6 +349,7 @@ func (ws *watchStream) setReady(w *oneWatch) {
 		return
 	}
 	w.ready = true
+	w.position = ws.ready.first + len(ws.ready.watches)
 	ws.ready.watches = append(ws.ready.watches, w)
 	wait.Signal(ws.wake)
 }
@@ -344,6 +364,7 @@ func (ws *watchStream) takeReady() *oneWatch {
 	w := ws.ready.watches[0]
 	ws.ready.watches[0] = nil // so that the watch can be freed
 	ws.ready.watches = ws.ready.watches[1:]
+	ws.ready.first++
 	w.ready = false
 	return w
 }
@@ -404,11 +425,6 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 			Header:          ws.s.header(h.Revision()),
 			CompactRevision: h.Compacted() + 1,
 			CancelReason:    rpctypes.ErrCompacted.Error(),
-		})
-	case errors.Is(err, errs.TooManyWatches):
-		ws.end(w, &pb.WatchResponse{
-			Header:       ws.s.header(w.cursor.Delivered()),
-			CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
 		})
 	default:
 		ws.fail(err)

@@ -403,3 +403,27 @@ func (encodingStream) SendMsg(m any) error {
 	_, err := appendMessage(make([]byte, 0, sizeOf(m.(proto.Message))), m.(proto.Message))
 	return err
 }
+
+// A stream whose client has closed its side ends only if the client has canceled all its watches.
+func TestHalfClosedWatchStream(t *testing.T) {
+	n := serve(t)
+	finished, inUse := n.watch(t), n.watch(t)
+	inUse.create(&pb.WatchCreateRequest{Key: []byte("a"), WatchId: 1})
+	inUse.want("1@1 created")
+	for _, w := range []rawWatch{inUse, finished} {
+		w.create(&pb.WatchCreateRequest{Key: []byte("a")})
+		cancel := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{}}
+		err := errors.Join(w.Send(&pb.WatchRequest{RequestUnion: cancel}), w.CloseSend())
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.want("0@1 created", `0@1 canceled 0 ""`)
+	}
+	poll.Until(t, "one stream to end", func() bool { return n.server.active.Used.Load() == 1 })
+	_, err := finished.Recv()
+	if !errors.Is(err, rpctypes.ErrGRPCWatchCanceled) {
+		t.Errorf("the stream without watches ended with %v, want %v", err, rpctypes.ErrGRPCWatchCanceled)
+	}
+	n.put(t, "a", "2")
+	inUse.want("1@2 put a=2:2")
+}

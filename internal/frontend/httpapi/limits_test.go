@@ -150,10 +150,11 @@ func memberLimits() []limitRow {
 		{"concurrent HTTP/2 requests on one connection", countText(conns.MaxStreams), "the client has to wait"},
 		{"memory for HTTP/2 requests, with their headers", memory, "the request is reset"},
 		{
-			"open watches and long polls",
+			"open watches and long polls; etcd's API has [its own limit](etcd.md#number-of-watches)",
 			countText(access.MaxWatches) + "; they also [leave room](decisions/limits.md#waiters) for other requests",
 			"429",
 		},
+		{"memory for the queues of all watches", memory, "`overflow` for watches with more than an equal share"},
 		{"concurrent exports, undos and lists of changes", countText(config.MaxExports), "429"},
 		{"concurrent imports in chunks", countText(maxImports) + ", at most half of `--max-in-flight`", "429"},
 		{

@@ -40,8 +40,7 @@ func NewMetrics(reg prometheus.Registerer, who *access.Access) *httpMetrics {
 		watchEvents:    metrics.Counter(reg, "watch_events_total", "Events sent, counted per watch."),
 		watchesDropped: metrics.Counter(reg, "watches_cut_total", "Watches closed because the client was too slow."),
 	}
-	metrics.Func(reg, "watchers", m.watchers.Load,
-		"Open watches and long polls; if it stays below pontoon_watches, watchers leak.")
+	metrics.Func(reg, "watchers", m.watchers.Load, "Open watches and long polls of the HTTP API.")
 	metrics.Func(reg, "http_requests_in_flight", who.InFlight.Used.Load,
 		"Requests waiting on the store; above the limit, requests get 429.")
 	metrics.Func(reg, "audit_lines_dropped_total", who.AuditDropped.Load,

@@ -263,9 +263,10 @@ func TestWatchRequestErrors(t *testing.T) {
 }
 
 func TestWatchStartFails(t *testing.T) {
-	_, b, addr := serveReference(t)
-	b.Hub.SetLimit(1)
+	h, b, addr := serveReference(t)
 	first := readWatch(t, rawhttp.Dial(t, addr), "", "")
+	slots := &h.access.Watches.Used
+	slots.Add(access.MaxWatches - 1)
 	a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", "")
 	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" {
 		t.Errorf("above the limit: %d %s", a.Status, a.Body)
@@ -273,6 +274,7 @@ func TestWatchStartFails(t *testing.T) {
 	if a := rawhttp.Exchange(t, addr, "GET", "/v1/kv/k", "Prefer: wait=1\r\nIf-None-Match: \"0\"\r\n", ""); a.Status != 429 {
 		t.Errorf("a long poll counts as a watch: %d", a.Status)
 	}
+	slots.Add(1 - access.MaxWatches)
 	b.do(put("k", "v"))
 	first.want("1: put k=v")
 	b.Hub.Close()
