@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -221,7 +222,7 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 		s.checkSupport(c),
 		s.peerPorts(c, flags),
 		s.clientPorts(c, flags),
-		s.timing(flags),
+		s.timing(c, flags),
 		s.tlsVersions(c),
 		s.cipherSuites(c),
 		s.accessOptions(c),
@@ -381,14 +382,18 @@ func (s etcdSettings) certificate(c *Config, flags map[string]string, prefix str
 }
 
 // timing translates the heartbeat and the election timeout, which are in milliseconds.
-func (s etcdSettings) timing(flags map[string]string) error {
-	if s["heartbeat-interval"] == "" && s["election-timeout"] == "" {
-		return nil
-	}
+func (s etcdSettings) timing(c *Config, flags map[string]string) error {
 	heartbeat, err1 := strconv.ParseUint(s.value("heartbeat-interval"), 10, 31)
 	election, err2 := strconv.ParseUint(s.value("election-timeout"), 10, 31)
 	if err1 != nil || err2 != nil {
 		return errors.New("--heartbeat-interval and --election-timeout must be whole numbers of milliseconds")
+	}
+
+	// This is etcd's request timeout. It is set as a default, so that Pontoon's variables can override it.
+	c.DefaultTimeout = 5*time.Second + 2*time.Duration(election)*time.Millisecond
+	c.MaxTimeout = max(c.MaxTimeout, c.DefaultTimeout)
+	if s["heartbeat-interval"] == "" && s["election-timeout"] == "" {
+		return nil
 	}
 
 	// Pontoon requires a heartbeat of at least 10 ms, and an election timeout of 3 to 100 heartbeats.

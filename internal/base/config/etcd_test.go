@@ -272,3 +272,19 @@ func TestOverlappingAddresses(t *testing.T) {
 		}
 	}
 }
+
+func TestEtcdRequestTimeout(t *testing.T) {
+	for _, x := range []struct {
+		args, variable string
+		want           time.Duration
+	}{
+		{"", "", 7 * time.Second},
+		{"--election-timeout=50000", "", 105 * time.Second},
+		{"--election-timeout=5000", "PONTOON_REQUEST_TIMEOUT=2s", 2 * time.Second},
+	} {
+		c, err := parseAsEtcd(x.args, strings.Fields(x.variable)...)
+		if err != nil || c.DefaultTimeout != x.want {
+			t.Errorf("request timeout with %q %q: %v, %v; want %v", x.variable, x.args, c.DefaultTimeout, err, x.want)
+		}
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -228,11 +229,11 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 // allKeys returns the keys of a lease that has more than replica.MaxLeaseKeys.
 func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err error) {
 	err = s.node.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
-		v.Ascend(record.Span{}, func(e record.Entry) bool {
-			if e.Lease == lease {
-				keys = append(keys, e.Key)
+		v.State().AscendLeases(lease, math.MaxInt, func(l kv.Lease, attached []string) bool {
+			if l.ID == lease {
+				keys = attached
 			}
-			return true
+			return false
 		})
 		return nil
 	})
