@@ -95,7 +95,7 @@ func (s *server) listenClient() error {
 		return nil
 	}
 	endpoints := []config.Endpoint{s.cfg.HTTPPort()}
-	listeners, err := conns.ListenAll(endpoints, s.clientConns, s.clientID.ClientPortTLS(), s.cfg.Insecure, s.log)
+	listeners, err := conns.ListenAll(endpoints, s.clientConns, s.clientID.ClientPortTLS(), s.cfg.Insecure, s.refusals, s.log)
 	if err != nil {
 		return err
 	}
@@ -158,13 +158,13 @@ func (s *server) closePeerConns() {
 func (s *server) listenHealth() ([]net.Listener, error) {
 	const allowPlain = false // on a port with TLS
 	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
-	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, tlsConfig, allowPlain, s.log)
+	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, tlsConfig, allowPlain, s.refusals, s.log)
 }
 
 // listenEtcd opens the ports of etcd's API.
 func (s *server) listenEtcd() ([]net.Listener, error) {
 	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
-	return conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.log)
+	return conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.refusals, s.log)
 }
 
 // tryEtcdPorts returns an error if the ports of etcd's API cannot be opened. It closes them again, because the member
@@ -247,6 +247,7 @@ func (s *server) apiLimits() frontend.Limits {
 		Memory:         fairshare.NewMemory(s.cfg.CapBuffer(config.MaxClientBytes)),
 		MaxHeap:        s.cfg.Memory.MaxHeap(),
 		Etcd:           s.cfg.EtcdLimits,
+		Refusals:       s.refusals,
 		AbortLog:       logging.Sampled(s.log),
 	}
 }

@@ -20,6 +20,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
@@ -126,6 +127,7 @@ type Limits struct {
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
 	MaxHeap        int64         // live heap at which the member rejects writes (see Pin); zero means no limit
 	AbortLog       *zap.Logger   // logs the requests that a Pin aborts; required if MaxHeap is set
+	Refusals       *metrics.Refusals
 	Memory         *fairshare.Memory
 	Etcd           config.EtcdLimits
 }

@@ -136,6 +136,7 @@ func (p *Pin) mustAbort(since int64, now history.History, err error) bool {
 
 // abortRequest makes the request return. The caller holds the lock.
 func (p *Pin) abortRequest() {
+	p.limits.Refusals.Add(errs.LimitData)
 	p.limits.AbortLog.Warn("slow response aborted: memory is low; if it was a backup, retry it when there are fewer " +
 		"writes, or give the member more memory")
 	if p.cancel == nil {

@@ -132,6 +132,9 @@ func (m *Monitor) Check(c *kv.Command) error {
 		return fmt.Errorf("%w; this one uses %d of %d MiB, including requests in progress",
 			errs.HeapLow, m.heap.Load()>>20, m.Memory.MaxHeap()>>20)
 	case m.Shortage() != api.NoShortage && c.Op != kv.OpKeepAlive:
+		if m.DiskLow() {
+			return errs.LimitDisk.Wrap(errs.MemberFull)
+		}
 		return errs.MemberFull
 	}
 	return nil

@@ -217,7 +217,7 @@ func (r *Replica) acquireUndoSlot(ctx context.Context, revision int64) (done fun
 	case r.PastReads <- struct{}{}:
 		return sync.OnceFunc(func() { <-r.PastReads }), nil
 	case <-ctx.Done():
-		return nil, errs.ReadTimeout
+		return nil, errs.LimitPastReads.Wrap(errs.ReadTimeout)
 	case <-r.Stopped:
 		return nil, errs.Stopping
 	}

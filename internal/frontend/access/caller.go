@@ -259,7 +259,7 @@ func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
 	a := c.Access
 	host := c.host()
 	if !a.lookups.Acquire(host, MaxLookups) {
-		return nil, &errs.Error{Err: errs.Overloaded, Detail: "too many requests with unknown tokens"}
+		return nil, &errs.Error{Err: errs.LimitUnidentified.Reached(), Detail: "too many requests with unknown tokens"}
 	}
 	defer a.lookups.Release(host)
 	if err := c.refresh(deadline); err != nil {
@@ -428,7 +428,7 @@ func (c *Caller) Principal() string {
 // Acquire reserves one of the slots for requests that wait on the store. The caller returns it with Release.
 func (c *Caller) Acquire(limit int) error {
 	if !c.Access.InFlight.Acquire(c.Principal(), limit) {
-		return errs.Overloaded
+		return errs.LimitInFlight.Reached()
 	}
 	return nil
 }

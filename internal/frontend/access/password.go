@@ -159,11 +159,11 @@ func (c *Caller) compute(ctx context.Context, f func()) error {
 	q := c.Access.logins.enter(host)
 	defer c.Access.logins.leave(host)
 	if q.turn.Acquire(ctx, 1) != nil {
-		return errs.Overloaded
+		return errs.LimitLogins.Reached()
 	}
 	defer q.turn.Release(1)
 	if cpus.Acquire(ctx, 1) != nil {
-		return errs.Overloaded
+		return errs.LimitLogins.Reached()
 	}
 	defer cpus.Release(1)
 	f()
@@ -229,7 +229,7 @@ func (c *Caller) Login(ctx context.Context, user, password string, o LoginOption
 		return password, nil
 	}
 	if !a.logins.slots.Acquire(c.host(), o.MaxLogins) {
-		return "", errs.Overloaded
+		return "", errs.LimitLogins.Reached()
 	}
 	defer a.logins.slots.Release(c.host())
 	switch err = c.refresh(o.StoreDeadline); {

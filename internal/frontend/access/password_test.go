@@ -136,7 +136,7 @@ func TestLoginQueueIsBounded(t *testing.T) {
 		var clients sync.WaitGroup
 		for _, addr := range append(slices.Repeat([]string{"10.0.0.1:1"}, testMaxLogins), "10.0.0.2:1") {
 			clients.Go(func() {
-				if _, err := login(ctx, a, addr, "app", "right"); err != errs.Overloaded {
+				if _, err := login(ctx, a, addr, "app", "right"); !errors.Is(err, errs.Overloaded) {
 					t.Errorf("%v, want %v", err, errs.Overloaded)
 				}
 				if ctx.Err() != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/frontend/fairshare"
 )
 
@@ -20,6 +21,7 @@ import (
 type Conn struct {
 	SlotConn
 	accepted   time.Time
+	refusals   *metrics.Refusals
 	calls      atomic.Int32 // requests in progress; negative once it was closed to make room for a new connection
 	busy       atomic.Int32 // requests in progress, except health checks
 	used       atomic.Int64 // when the last request ended, or the connection was accepted
@@ -139,6 +141,7 @@ func (c *Conn) reserveHeader(size int64) bool {
 		return true
 	}
 	if !c.headers.TryReserve(c.client(), size-c.mu.reserved) {
+		c.refusals.Add(errs.LimitHeaderMemory)
 		return false
 	}
 	c.mu.reserved = size

@@ -23,8 +23,10 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/fairshare"
 )
@@ -110,7 +112,7 @@ func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error)
 // ListenAll opens ports for clients as Listen does. Those with TLS use settings, and also accept plain connections if
 // plain is set. After an error, all ports are closed.
 func ListenAll(
-	ports []config.Endpoint, maxConns int, settings *tls.Config, plain bool, log *zap.Logger,
+	ports []config.Endpoint, maxConns int, settings *tls.Config, plain bool, refusals *metrics.Refusals, log *zap.Logger,
 ) (all []net.Listener, _ error) {
 	for _, e := range ports {
 		l, err := Listen(e.Addr, e.Flag, maxConns)
@@ -120,6 +122,7 @@ func ListenAll(
 			}
 			return nil, err
 		}
+		l.(*BoundedListener).open.refusals = refusals
 		if e.TLS {
 			l = identity.Listen(l, settings, plain, maxConns/4, logging.Sampled(log))
 		}
@@ -197,6 +200,7 @@ func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
 type openConns struct {
 	headers, bodies fairshare.Budget // shared by client addresses
 	all             sync.Map         // the keys are of type *Conn
+	refusals        *metrics.Refusals
 }
 
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
@@ -205,6 +209,7 @@ func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 		accepted:   time.Now(),
 		headers:    &o.headers,
 		bodies:     &o.bodies,
+		refusals:   o.refusals,
 		writing:    make(chan struct{}, 1),
 		bodiesRead: make(chan struct{}, 1),
 	}
@@ -232,6 +237,7 @@ func (o *openConns) closeIdle() {
 	slices.SortFunc(idle, func(a, b *Conn) int { return cmp.Compare(a.used.Load(), b.used.Load()) })
 	for _, c := range idle[:min(len(idle), 1+len(idle)/256)] {
 		if c.calls.CompareAndSwap(0, math.MinInt32) { // prevents new requests
+			o.refusals.Add(errs.LimitConnections)
 			_ = c.Close() // no client is waiting for a response
 		}
 	}

@@ -161,6 +161,7 @@ func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*
 	case errors.Is(err, access.ErrWrongPassword):
 		return nil, rpctypes.ErrGRPCAuthFailed
 	case errors.Is(err, errs.Overloaded):
+		s.limits.Refusals.Add(errs.LimitOf(err))
 		return nil, errRetryLogin
 	}
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, err

@@ -61,8 +61,11 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	}
 	principal := sender.Principal()
 	memory := int64(candidateBytes + nameCopies*len(c.name))
-	if !c.mayWait(ctx, principal) || !c.s.acquireWatch(principal, memory) {
-		return nil, errs.Overloaded
+	if !c.mayWait(ctx, principal) {
+		return nil, errs.LimitWaiters.Reached()
+	}
+	if !c.s.acquireWatch(principal, memory) {
+		return nil, errs.LimitStreamMemory.Reached()
 	}
 	defer c.s.releaseWatch(principal, memory)
 

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/frontend/fairshare"
 )
@@ -138,6 +139,7 @@ func (r throttledReader) Read(p []byte) (int, error) {
 		err := c.reserve(ctx, math.MaxInt64)
 		cancel()
 		if err != nil {
+			c.s.limits.Refusals.Add(errs.LimitOf(err))
 			return 0, err
 		}
 	}
@@ -324,12 +326,14 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 		// A few calls may start without memory if the whole budget is exhausted, rather than only the token's share. The
 		// next Read then waits for memory.
 		canWait := c.unreserved() <= maxUnreserved && c.mu.budget.exhausted(callBytes)
-		if !canWait && call.path == pb.Auth_Authenticate_FullMethodName {
+		if canWait {
+			return ctx, nil
+		}
+		s.limits.Refusals.Add(errs.LimitOf(err))
+		if call.path == pb.Auth_Authenticate_FullMethodName {
 			return nil, errRetryLogin
 		}
-		if !canWait {
-			return nil, rpctypes.ErrGRPCRequestTooManyRequests
-		}
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	return ctx, nil
 }
@@ -342,7 +346,8 @@ func (s *Server) addUnidentified(ctx context.Context) context.Context {
 	c := callOf(ctx)
 	ctx, cancel := context.WithCancel(ctx)
 	end := func() {
-		if !c.logsIn.Load() {
+		if ctx.Err() == nil && !c.logsIn.Load() {
+			s.limits.Refusals.Add(errs.LimitUnidentified)
 			cancel()
 		}
 	}

@@ -125,7 +125,7 @@ type Server struct {
 	snapshot      sync.Mutex // held while a snapshot is created and sent
 	access        *access.Access
 	origins       http.CrossOriginProtection
-	limits        frontend.Limits // only MaxInFlight, MaxConns, the timeouts, MaxHeap, Memory and Etcd apply here
+	limits        frontend.Limits // only MaxInFlight, MaxConns, the timeouts, MaxHeap, Refusals, Memory and Etcd apply
 	id            uint64          // of this member
 	log           *zap.Logger
 	json          map[string]jsonCall
@@ -265,20 +265,21 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serveV1 passes a request to V1. Its connection counts toward the same limit as those with etcd's calls. Otherwise, a
 // token could occupy half of the port's connections with each API.
 func (s *Server) serveV1(w http.ResponseWriter, r *http.Request) {
-	refuse := func() {
+	refuse := func(limit errs.Limit) {
+		s.limits.Refusals.Add(limit)
 		out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
 		out.end(rpctypes.ErrGRPCRequestTooManyRequests)
 	}
 	if principal, ok := s.known(callOf(r.Context())); ok {
 		if !s.active.Acquire(principal, s.limits.MaxConns) {
-			refuse()
+			refuse(errs.LimitConnections)
 			return
 		}
 		defer s.active.Release(principal)
 		preferences := strings.ToLower(strings.Join(r.Header.Values("Prefer"), ","))
 		waits := r.URL.Path == "/v1/watch" || strings.Contains(preferences, "wait")
 		if waits && !s.mayWait(r.Context(), principal) {
-			refuse()
+			refuse(errs.LimitWaiters)
 			return
 		}
 		ctx := r.Context()
@@ -417,7 +418,7 @@ var errorTable = []struct{ err, answer error }{
 	{errs.FutureRevision, rpctypes.ErrGRPCFutureRev},
 }
 
-// fail returns etcd's error for err.
+// fail returns etcd's error for err, and records a refusal for lack of capacity.
 func (s *Server) fail(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -425,6 +426,7 @@ func (s *Server) fail(ctx context.Context, err error) error {
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
+	s.limits.Refusals.Add(errs.LimitOf(err))
 	if s.isRefusedWrite(ctx, err) {
 		return errRetryWrite
 	}

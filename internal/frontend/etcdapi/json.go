@@ -155,7 +155,7 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 		in.from.principal = principal
 		limit = int64(j.s.maxMessage()) * 4 / 3 // base64 adds a third
 		if !j.s.active.Acquire(principal, j.s.limits.MaxConns) {
-			return rpctypes.ErrGRPCRequestTooManyRequests
+			return j.s.fail(j.ctx, errs.LimitConnections.Reached())
 		}
 		defer j.s.active.Release(principal)
 	}
@@ -201,7 +201,7 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 			if err := b.from.CheckGrowth(b.from.principal, b.reserved, more); err != nil {
 				return 0, err
 			}
-			return 0, errs.Overloaded
+			return 0, errs.LimitRequestMemory.Reached()
 		}
 		b.reserved += more
 	}

@@ -142,7 +142,7 @@ func (s *Server) begin(ctx context.Context, principal string) (end func(), err e
 	}
 	if !c.activate(principal) {
 		c.client.End()
-		return nil, errs.Overloaded
+		return nil, errs.LimitConnections.Reached()
 	}
 	end = func() {
 		c.deactivate()

@@ -53,8 +53,11 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 	if err != nil {
 		return err
 	}
-	if !s.mayWait(ctx, c.Principal()) || !s.acquireWatch(c.Principal(), observerBytes) {
-		return errs.TooManyWatches
+	if !s.mayWait(ctx, c.Principal()) {
+		return errs.LimitWaiters.Reached()
+	}
+	if !s.acquireWatch(c.Principal(), observerBytes) {
+		return errs.LimitStreamMemory.Reached()
 	}
 	defer s.releaseWatch(c.Principal(), observerBytes)
 

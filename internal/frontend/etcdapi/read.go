@@ -68,7 +68,7 @@ func (s *Server) readReserved(ctx context.Context, read func() (any, error)) (pr
 
 		if deadline.IsZero() {
 			if !s.readMayWait(ctx) {
-				return nil, 0, errs.Overloaded
+				return nil, 0, errs.LimitWaiters.Reached()
 			}
 			deadline = time.Now().Add(s.limits.MaxTimeout)
 		}

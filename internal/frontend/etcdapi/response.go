@@ -5,11 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
@@ -73,7 +73,7 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 // reserved until releaseResults, because the call keeps its result while it waits for the memory to encode it. That
 // memory comes from a different budget, so results never wait for each other.
 //
-// Within readReserved, it returns errs.Overloaded instead of waiting, and readReserved then waits.
+// Within readReserved, it fails instead of waiting, and readReserved then waits.
 func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	if n <= smallResponse {
 		return nil
@@ -81,7 +81,7 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	if call := callOf(ctx); call.reads {
 		call.claims.resultBytes += n
 		if !call.claims.result.Cover(&s.limits.Memory.Results, call.principal, call.claims.resultBytes) {
-			return errs.Overloaded
+			return rpctypes.ErrGRPCRequestTooManyRequests // Server.fail must not count it as a refusal
 		}
 		return nil
 	}
@@ -124,7 +124,7 @@ func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 		waiter = "public" // together, clients without a token get as many slots as one token
 	}
 	if !s.waiting.Acquire(waiter, maxWaiting) {
-		return errs.Overloaded
+		return from.Name.Reached()
 	}
 	defer s.waiting.Release(waiter)
 	return from.Reserve(ctx, from.principal, n)
@@ -168,6 +168,7 @@ func (s *Server) closeStuck(from share, n int64) bool {
 		s.noneStuck.Store(now.Add(fairshare.ReclaimEvery).UnixNano())
 		return false
 	}
+	s.limits.Refusals.Add(from.Name)
 	_ = worst.Close() // the client does not read
 	return true
 }

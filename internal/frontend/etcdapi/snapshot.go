@@ -25,7 +25,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 		return err
 	}
 	if !s.snapshot.TryLock() {
-		return errs.Overloaded
+		return errs.LimitExports.Reached()
 	}
 	defer s.snapshot.Unlock()
 

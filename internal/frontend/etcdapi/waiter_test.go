@@ -12,10 +12,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
@@ -178,5 +181,30 @@ func TestCandidateLeavesOverloadedMember(t *testing.T) {
 	_, err := n.server.Lock(ctx, &lpb.LockRequest{Name: []byte("q"), Lease: 2})
 	if !errors.Is(err, context.Canceled) || proposals != 3 || n.Clone().Len() != 1 {
 		t.Errorf("got %v after %d proposals, with %d keys left", err, proposals, n.Clone().Len())
+	}
+}
+
+// Each limit that is reached is logged once, with its name.
+func TestRefusalsAreLogged(t *testing.T) {
+	core, logs := observer.New(zap.WarnLevel)
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) {
+		l.Refusals = metrics.NewRefusals(nil, zap.New(core))
+		l.Memory.Streams.Limit = 0
+		l.MaxInFlight = 0
+	})
+	w := n.watch(t)
+	for range 2 {
+		w.create(&pb.WatchCreateRequest{Key: []byte("a")})
+		w.next()
+	}
+	_, err := n.dial(t, clientv3.Config{}).Put(t.Context(), "a", "")
+	if !errors.Is(err, rpctypes.ErrTooManyRequests) {
+		t.Errorf("Put: %v, want %v", err, rpctypes.ErrTooManyRequests)
+	}
+	for _, limit := range []string{"stream_memory", "in_flight"} {
+		if got := logs.FilterMessageSnippet(limit).Len(); got != 1 {
+			t.Errorf("%d log messages name %s, want 1", got, limit)
+		}
 	}
 }

@@ -98,7 +98,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 		return refuseWatch(stream.Context(), unavailable)
 	}
 	if !s.mayWait(stream.Context(), c.Principal()) {
-		return errs.TooManyWatches
+		return errs.LimitWaiters.Reached()
 	}
 
 	ws := s.newWatchStream(c, stream)
@@ -228,6 +228,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	case r.WatchId != 0 && ws.mu.watches[r.WatchId] != nil:
 		err = errDuplicateID
 	case !ws.s.acquireWatch(ws.c.Principal(), w.memory):
+		ws.s.limits.Refusals.Add(errs.LimitStreamMemory)
 		err = rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	if err != nil {

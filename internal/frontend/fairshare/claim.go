@@ -4,8 +4,6 @@ import (
 	"context"
 	"math/bits"
 	"sync"
-
-	"pontoon/internal/base/errs"
 )
 
 // Claim is the reservation of a read, whose size is known only once it has run. If Cover fails, the read drops its
@@ -75,7 +73,7 @@ func (c *Claim) Wait(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	if ctx.Err() != nil {
-		return errs.Overloaded
+		return c.budget.Name.Reached()
 	}
 
 	if err := c.budget.reserve(ctx, c.principal, n, c.spare()); err != nil {

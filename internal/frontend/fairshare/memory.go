@@ -30,21 +30,22 @@ type Memory struct {
 // Results and SmallReads divide limit between them.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
-		Requests:  Budget{Limit: limit},
-		Results:   Budget{Limit: limit - limit/4},
-		Responses: Budget{Limit: limit},
-		Streams:   Budget{Limit: limit},
-		Calls:     Budget{Limit: limit},
+		Requests:  Budget{Name: errs.LimitRequestMemory, Limit: limit},
+		Results:   Budget{Name: errs.LimitResultMemory, Limit: limit - limit/4},
+		Responses: Budget{Name: errs.LimitResponseMemory, Limit: limit},
+		Streams:   Budget{Name: errs.LimitStreamMemory, Limit: limit},
+		Calls:     Budget{Name: errs.LimitCallMemory, Limit: limit},
 		Renewals:  Budget{Limit: limit / 8},
-		Public:    Budget{Limit: limit / 8},
+		Public:    Budget{Name: errs.LimitUnidentified, Limit: limit / 8},
 
-		SmallReads: Budget{Limit: limit / 4},
+		SmallReads: Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
 	}
 }
 
 // Budget is a number of bytes, which tokens share as described for Slots. Reserve memory before you allocate it, and
 // release the reservation when you no longer use the memory. The principal must be the same in both calls.
 type Budget struct {
+	Name  errs.Limit
 	Limit int64 // must not change once the budget is in use
 	// Reclaim, if it is not nil, is called when a principal cannot reserve n bytes. It takes memory back from a client
 	// that is not reading, and reports whether it found such a client. Set it before the budget is in use.
@@ -105,7 +106,7 @@ func (b *Budget) reserve(ctx context.Context, principal string, n, spare int64) 
 		case <-freed:
 		case <-time.After(ReclaimEvery):
 		case <-ctx.Done():
-			return errs.Overloaded
+			return b.Name.Reached()
 		}
 	}
 }

@@ -280,7 +280,7 @@ func (c *Call) serveRoute(rt *route) error {
 		c.active = true
 	}
 	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.limits.MaxConns) {
-		return c.limitReached(c.api.limits.MaxConns, "concurrent HTTP/2 requests", "")
+		return c.limitReached(errs.LimitConnections, c.api.limits.MaxConns, "concurrent HTTP/2 requests", "")
 	}
 
 	if !c.opt.at.IsZero() && !rt.isUndo() { // an undo also accepts times before the history
@@ -302,16 +302,16 @@ func (c *Call) tooManyActive() error {
 		c.setReadDeadline(time.Now().Add(drainTime))
 		c.bodyPending = false
 	}
-	return c.limitReached(c.api.limits.MaxConns, "active connections (--max-connections)", "")
+	return c.limitReached(errs.LimitConnections, c.api.limits.MaxConns, "active connections (--max-connections)", "")
 }
 
 // limitReached returns the error for a request that needs one of a limited number of slots.
-func (c *Call) limitReached(limit int, what, hint string) error {
+func (c *Call) limitReached(name errs.Limit, limit int, what, hint string) error {
 	detail := "this member has reached its limit of " + strconv.Itoa(limit) + " " + what
 	if c.req.Token != nil && c.req.Principal() != "" {
 		detail += ", of which a token can use at most half"
 	}
-	return &errs.Error{Err: errs.Overloaded, Detail: detail, Hint: hint}
+	return &errs.Error{Err: name.Reached(), Detail: detail, Hint: hint}
 }
 
 func (c *Call) endOnConn() {

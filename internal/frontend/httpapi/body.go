@@ -53,7 +53,7 @@ func (c *Call) reserveBody(n int) error {
 			return err
 		}
 		return &errs.Error{
-			Err: errs.Overloaded,
+			Err: budget.Name.Reached(),
 			Detail: "request bodies on this member have reached the limit of " +
 				strconv.FormatInt(budget.Limit, 10) + " bytes",
 		}
@@ -86,7 +86,7 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	if c.r.ProtoMajor > 1 {
 		principal := c.req.Principal()
 		if !c.api.bodyStreams.Acquire(principal, c.api.limits.MaxInFlight) {
-			return buf, errs.Overloaded
+			return buf, errs.LimitInFlight.Reached()
 		}
 		defer c.api.bodyStreams.Release(principal)
 	}

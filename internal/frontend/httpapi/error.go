@@ -38,6 +38,7 @@ func badRequest(detail string) error {
 
 // fail sends the response for an error. No part of a response may have been written before.
 func (c *Call) fail(err error) {
+	c.api.limits.Refusals.Add(errs.LimitOf(err))
 	p := errs.Find(err)
 	failure, ok := errors.AsType[*httpError](err)
 	if !ok {

@@ -76,7 +76,7 @@ func beyondHistory(h history.History) *errs.Error {
 func (c *Call) longRead(run func() error) error {
 	principal := c.req.Principal()
 	if !c.api.exports.Acquire(principal, c.api.limits.MaxExports) {
-		return c.limitReached(c.api.limits.MaxExports, "concurrent exports",
+		return c.limitReached(errs.LimitExports, c.api.limits.MaxExports, "concurrent exports",
 			"retry when another export has finished, or on another member")
 	}
 	defer c.api.exports.Release(principal)

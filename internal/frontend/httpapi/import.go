@@ -168,7 +168,8 @@ func (im *importer) streamed() error {
 	most := max(min(maxImports, a.limits.MaxInFlight/2), 1)
 	principal := im.c.req.Principal()
 	if !a.imports.Acquire(principal, most) {
-		return im.c.limitReached(most, "concurrent imports", "retry when another import has finished, or on another member")
+		return im.c.limitReached(errs.LimitImports, most, "concurrent imports",
+			"retry when another import has finished, or on another member")
 	}
 	defer a.imports.Release(principal)
 	return im.inSlot(im.stream)

@@ -52,8 +52,11 @@ func (c *Call) coverResponse(n int64) error {
 // readReserved waits for the memory until the request's deadline, and calls it again.
 func (c *Call) readReserved(read func() error) error {
 	err := read()
-	if !c.claim.MustWait() || !c.readMayWait() {
+	if !c.claim.MustWait() {
 		return err
+	}
+	if !c.readMayWait() {
+		return errs.LimitWaiters.Wrap(c.responseLimitError())
 	}
 
 	ctx, cancel := c.req.WithDeadline()
@@ -100,7 +103,7 @@ func (c *Call) releaseResponse() {
 
 func (c *Call) responseLimitError() error {
 	return &errs.Error{
-		Err: errs.Overloaded,
+		Err: errs.LimitResponseMemory.Reached(),
 		Detail: "responses on this member have reached the limit of " +
 			strconv.FormatInt(c.api.limits.Memory.Responses.Limit, 10) + " bytes",
 	}

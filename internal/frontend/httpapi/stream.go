@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend/conns"
 )
 
@@ -28,6 +29,7 @@ func (c *Call) reserveStream() (release func()) {
 	a := c.api
 	size := streamSize(c.r)
 	if !a.limits.Memory.Streams.TryReserve(principal, size) {
+		a.limits.Refusals.Add(errs.LimitStreamMemory)
 		panic(http.ErrAbortHandler) // panic: net/http resets the stream; nothing was done
 	}
 	a.streams.Add(1)
@@ -54,8 +56,10 @@ func streamSize(r *http.Request) int64 {
 func (c *Call) addUnidentified() (release func()) {
 	ended := new(atomic.Bool)
 	if conn := c.conn; conn != nil {
+		refusals := c.api.limits.Refusals // the function below must not keep the call in memory
 		c.api.unidentified.Add(func() {
 			if !ended.Load() {
+				refusals.Add(errs.LimitUnidentified)
 				_ = conn.Close() // the client has not read its response
 			}
 		})

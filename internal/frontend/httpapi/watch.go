@@ -161,7 +161,10 @@ func (c *Call) mayWait() bool {
 // subscribe starts a watcher, which the caller must pass to unsubscribe.
 func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
 	slots := &c.api.access.Watches
-	if !c.mayWait() || !slots.Acquire(c.req.Principal(), access.MaxWatches) {
+	if !c.mayWait() {
+		return nil, history.History{}, nil, errs.LimitWaiters.Wrap(errs.TooManyWatches)
+	}
+	if !slots.Acquire(c.req.Principal(), access.MaxWatches) {
 		return nil, history.History{}, nil, errs.TooManyWatches
 	}
 	w, h, view, err := c.api.backend.Subscribe(f, initial)
@@ -240,7 +243,8 @@ func (s *watchStream) sendInitial(view *kv.View) error {
 	if more { // the view, a clone of the state, is held for longer
 		principal := s.c.req.Principal()
 		if !s.c.api.exports.Acquire(principal, s.c.api.limits.MaxExports) {
-			return s.c.limitReached(s.c.api.limits.MaxExports, "concurrent exports and long lists of initial=true",
+			return s.c.limitReached(errs.LimitExports, s.c.api.limits.MaxExports,
+				"concurrent exports and long lists of initial=true",
 				"retry later, or on another member")
 		}
 		defer s.c.api.exports.Release(principal)
@@ -415,6 +419,7 @@ func (s *watchStream) endChange() {
 // reportFailure tells the client why a replay failed after the header was sent. For other errors than these, the stream
 // just ends, and the client resumes it.
 func (s *watchStream) reportFailure(err error) {
+	s.c.api.limits.Refusals.Add(errs.LimitOf(err))
 	var compacted *errs.CompactedError
 	switch at := s.cursor.Delivered(); {
 	case errors.As(err, &compacted):

@@ -109,7 +109,7 @@ func (q *Queue) Reserve(p *Proposal) error {
 	}
 	if q.reserved.Add(int64(len(p.command))) > q.maxReserved {
 		q.Release(p)
-		return errs.Overloaded
+		return errs.LimitProposals.Reached()
 	}
 	return nil
 }
