@@ -265,7 +265,7 @@ func TestWatchRequestErrors(t *testing.T) {
 func TestWatchStartFails(t *testing.T) {
 	h, b, addr := serveReference(t)
 	first := readWatch(t, rawhttp.Dial(t, addr), "", "")
-	slots := &h.access.Watches.Used
+	slots := &h.Handler.(*httpAPI).access.Watches.Used
 	slots.Add(access.MaxWatches - 1)
 	a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", "")
 	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" {
