@@ -140,8 +140,8 @@ func TestPartialRestore(t *testing.T) {
 	lines := strings.SplitAfter(file, "\n")
 	parts := map[string]int{"": 0, strings.Join(lines[1:], ""): 3}
 	for n := range len(file) - 1 {
-		if n%7 == 0 || n > len(file)-4 {
-			parts[file[:n]] = strings.Count(file[:n], "\n")
+		if n%7 == 0 || n > len(file)-4 || file[n] == '\n' {
+			parts[file[:n]] = strings.Count(file[:n+1], "\n") // an entry that lacks only its newline is complete
 		}
 	}
 	for part, whole := range parts {
