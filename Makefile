@@ -13,7 +13,7 @@ SIM      ?= -sim.duration=1h -sim.seed=1000000
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
-.PHONY: prepare-release release release-data generate pictures module-path
+.PHONY: prepare-release release release-data generate pictures module-path compare
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
@@ -90,6 +90,9 @@ module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)
+
+compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 15 minutes; RUN selects tests
+	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
 
 ci: ## everything a commit has to pass
 	./.ci/run

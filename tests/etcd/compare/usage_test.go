@@ -1,0 +1,75 @@
+package compare
+
+import (
+	"context"
+	"io/fs"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"pontoon/tests/internal/harness"
+)
+
+const mebibyte = 1 << 20
+
+// cpuSeconds returns the CPU time that the current processes of some members have used so far.
+func cpuSeconds(members ...*member) (sum float64) {
+	for _, m := range members {
+		stat, err := m.proc().Stat()
+		harness.Must(m.cluster, err)
+		sum += stat.CPUTime()
+	}
+	return sum
+}
+
+func (m *member) proc() procfs.Proc {
+	proc, err := procfs.NewProc(m.PID())
+	harness.Must(m.cluster, err)
+	return proc
+}
+
+func (m *member) memory() procfs.ProcStatus {
+	status, err := m.proc().NewStatus()
+	harness.Must(m.cluster, err)
+	return status
+}
+
+// trackMemory samples the anonymous memory of some members, because Linux records only the peak of all resident memory.
+// The function that it returns ends the sampling, and returns the highest value of any member in MiB.
+func (c *cluster) trackMemory(members ...*member) (peak func() float64) {
+	var procs []procfs.Proc
+	for _, m := range members {
+		procs = append(procs, m.proc())
+	}
+	ctx, stop := context.WithCancel(c.Context())
+	result := make(chan uint64, 1)
+	go func() {
+		var highest uint64
+		for ticks := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-ticks {
+			for _, proc := range procs {
+				status, _ := proc.NewStatus() // it fails only if the member has exited, which fails the test
+				highest = max(highest, status.RssAnon)
+			}
+		}
+		result <- highest
+	}()
+	return func() float64 {
+		stop()
+		return float64(<-result) / mebibyte
+	}
+}
+
+// diskMiB returns the space that the member's files use. The member must not be running.
+func (m *member) diskMiB() float64 {
+	var bytes int64
+	err := filepath.Walk(m.dir, func(_ string, info fs.FileInfo, err error) error {
+		if err == nil {
+			bytes += 512 * info.Sys().(*syscall.Stat_t).Blocks
+		}
+		return err
+	})
+	harness.Must(m.cluster, err)
+	return float64(bytes) / mebibyte
+}
