@@ -19,6 +19,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -151,6 +152,11 @@ func (c portClient) etcd(calls ...string) {
 func startMember(t *testing.T, args []string, environ ...string) (*server, portClient) {
 	cfg, err := config.Parse(append(args, "--data-dir", t.TempDir()), append(environ, "PONTOON_DISK_RESERVE=0"))
 	must(t, err)
+	return startConfigured(t, cfg)
+}
+
+// startConfigured is like startMember for a complete configuration.
+func startConfigured(t *testing.T, cfg config.Config) (*server, portClient) {
 	s := newServer(cfg, zap.NewNop())
 	s.renamed = func(uint64) {}
 	must(t, s.start(t.Context()))
@@ -659,4 +665,52 @@ func TestDrainNeedsMajority(t *testing.T) {
 			t.Errorf("%+v: waited %d times", x, rounds)
 		}
 	}
+}
+
+// A member accepts watches until their memory is used up. If all of them are on one busy key and their client stops
+// reading, the queues stay small, and writes continue. The test measures the heap, so it cannot run in parallel.
+func TestUnreadWatchesOnBusyKey(t *testing.T) {
+	const memory, watches, writes = 256 << 20, 7000, 500
+	cfg, err := config.Parse([]string{
+		"etcd", "--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0", "--data-dir", t.TempDir(),
+	}, []string{"PONTOON_DISK_RESERVE=0"})
+	must(t, err)
+	cfg.ApplyMemoryLimit(memory)
+	s, c := startConfigured(t, cfg)
+
+	resp := c.open("POST", "/v3/watch", strings.Repeat(`{"create_request":{"key":"YnVzeQ=="}}`, watches+200)) // "busy"
+	defer resp.Body.Close()
+	lines := bufio.NewScanner(resp.Body)
+	accepted := 0
+	for lines.Scan() && !strings.Contains(lines.Text(), "too many requests") {
+		accepted++
+	}
+	if accepted < watches || accepted >= watches+200 {
+		t.Fatalf("%d watches were accepted before a refusal, want a few more than %d", accepted, watches)
+	}
+
+	before := liveHeap()
+	var peak int64
+	for i := range writes {
+		if _, err := s.store.put(t.Context(), "busy", []byte("v")); err != nil {
+			t.Fatalf("write %d failed with %v, want no error", i, err)
+		}
+		if i%50 == 0 {
+			poll.Until(t, "the changes to be queued", func() bool {
+				return s.store.state.Watches.Published() >= s.store.data.History().Revision()
+			})
+			peak = max(peak, liveHeap())
+		}
+	}
+	c.etcd(`kv/put {"key":<busy>}`)
+	if grown, most := peak-before, int64(memory/8); grown > most {
+		t.Errorf("the heap has grown by %d MiB, want at most %d MiB", grown>>20, most>>20)
+	}
+}
+
+func liveHeap() int64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
 }

@@ -468,7 +468,7 @@ func TestDeleteOutranksNextBackup(t *testing.T) {
 	})
 }
 
-// A member with 80 MiB of memory has buffers of 5 MiB, and a limited number of watches.
+// A member with 80 MiB of memory has buffers of 5 MiB.
 func TestLittleMemoryLimitsBuffers(t *testing.T) {
 	withCluster(t, 1, func(cfg *config.Config) { cfg.ApplyMemoryLimit(80 << 20) }, func(t *testing.T, c *testCluster) {
 		n := c.leader()
