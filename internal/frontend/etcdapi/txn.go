@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
@@ -203,10 +204,11 @@ type txnWriter struct {
 // only if it is executed. So it becomes empty, and missing is the error to return after its execution.
 func (w *txnWriter) branch(requests []*pb.RequestOp) (ops []kv.TxnOp, missing error) {
 	ops = w.ops(requests)
-	switch err := w.s.fail(w.ctx, w.err); err {
-	case rpctypes.ErrGRPCCompacted, rpctypes.ErrGRPCFutureRev:
+	compacted := errors.Is(w.err, errs.Compacted) || errors.Is(w.err, rpctypes.ErrGRPCCompacted)
+	if compacted || errors.Is(w.err, errs.FutureRevision) {
+		missing = w.s.fail(w.ctx, w.err)
 		w.err = nil
-		return nil, err
+		return nil, missing
 	}
 	return ops, nil
 }

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -206,5 +207,31 @@ func TestRefusalsAreLogged(t *testing.T) {
 		if got := logs.FilterMessageSnippet(limit).Len(); got != 1 {
 			t.Errorf("%d log messages name %s, want 1", got, limit)
 		}
+	}
+}
+
+// A transaction that is refused while it reads an older revision counts as one refusal.
+func TestRefusedTxnIsCountedOnce(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) {
+		l.Refusals = metrics.NewRefusals(registry, zap.NewNop())
+		l.MaxInFlight = 0
+	})
+	_, err := n.dial(t, clientv3.Config{}).Txn(t.Context()).Then(clientv3.OpGet("a", clientv3.WithRev(1))).Commit()
+	if !errors.Is(err, rpctypes.ErrTooManyRequests) {
+		t.Errorf("Txn: %v, want %v", err, rpctypes.ErrTooManyRequests)
+	}
+
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var refusals float64
+	for _, m := range families[0].Metric {
+		refusals += m.Counter.GetValue()
+	}
+	if refusals != 1 {
+		t.Errorf("%v refusals were counted, want 1", refusals)
 	}
 }

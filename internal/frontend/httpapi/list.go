@@ -231,7 +231,8 @@ func (c *Call) keyHistory(key string) error {
 	}
 
 	p := c.startHistory(h)
-	switch err := p.versions(h, key, only); {
+	err = p.versions(h, key, only)
+	switch {
 	case err == nil:
 		p.buf = append(p.buf, ']', '}', '\n')
 		p.done()
@@ -240,6 +241,7 @@ func (c *Call) keyHistory(key string) error {
 		p.release()
 		return err
 	}
+	c.api.limits.Refusals.Add(errs.LimitOf(err))
 	panic(http.ErrAbortHandler) // panic: net/http aborts the response, whose status has been sent
 }
 

@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
@@ -193,4 +195,27 @@ func TestLargeResponsesAreWrittenInParts(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A response that has begun cannot report that it lacks memory, but the operator sees the refusal.
+func TestAbortedHistoryIsLogged(t *testing.T) {
+	core, logs := observer.New(zap.WarnLevel)
+	l := testLimits()
+	l.Refusals = metrics.NewRefusals(nil, zap.New(core))
+	h, b := newReferenceAPI(t, l)
+	b.do(put("k", strings.Repeat("v", 2*smallResponse)))
+	for range 2 * pieceBytes / 1000 { // these versions need no reservation, and fill the first piece
+		b.do(put("k", strings.Repeat("v", 1000)))
+	}
+	l.Memory.Responses.Force("", l.Memory.Responses.Limit)
+
+	defer func() {
+		if got := recover(); got != http.ErrAbortHandler {
+			t.Errorf("the handler ended with %v, want it to abort", got)
+		}
+		if got := logs.FilterMessageSnippet("response_memory").Len(); got != 1 {
+			t.Errorf("%d log messages name response_memory, want 1", got)
+		}
+	}()
+	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/v1/kv/k?history=1000", nil))
 }
