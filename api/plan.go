@@ -56,10 +56,12 @@ type Plan struct {
 	Change *Action   `json:"change,omitempty"` // what is undone, unless the keys go back to a moment
 	Backup *Fallback `json:"backup,omitempty"` // set if the keys come from the scheduled backup taken at Revision
 
-	// If the request selects only keys, and several deletes match them, the plan is empty. Candidates then has the
-	// largest and the newest of these deletes, newest first, and CandidateCount is their total number.
-	Candidates     []Action `json:"candidates,omitempty"`
-	CandidateCount int      `json:"candidate_count,omitempty"`
+	// If the request selects only keys, and the member cannot tell which delete to undo, the plan is empty. Candidates
+	// then has the largest and the newest deletes, newest first, and CandidateCount is their total number. If the history
+	// has none, CandidateBackup may suggest a backup.
+	Candidates      []Action         `json:"candidates,omitempty"`
+	CandidateCount  int              `json:"candidate_count,omitempty"`
+	CandidateBackup *CandidateBackup `json:"candidate_backup,omitempty"`
 
 	Create    PlanKeys `json:"create"`    // deleted since Revision
 	Overwrite PlanKeys `json:"overwrite"` // changed since, with overwrite=true
@@ -73,6 +75,13 @@ type Plan struct {
 
 	NotAtomic bool     `json:"not_atomic,omitempty"` // the plan is too large for one transaction
 	Warnings  []string `json:"warnings,omitempty"`   // sentences that the user should read before applying the plan
+}
+
+// CandidateBackup is the newest scheduled backup that has a selected key whose delete is no longer in the history. To
+// get a [Plan] from this backup, repeat the request with its revision.
+type CandidateBackup struct {
+	Revision int64     `json:"revision"`
+	Time     time.Time `json:"time,omitzero"` // when the backup was taken, to the second
 }
 
 // Fallback explains why a [Plan] uses a backup. The changes after Plan.Revision and up to the moment that is described

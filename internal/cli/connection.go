@@ -169,6 +169,15 @@ func connectionArgs(f *pflag.FlagSet) (args []string) {
 	return args
 }
 
+// setEndpointsArg makes commandLine use these endpoints.
+func (c *call) setEndpointsArg(endpoints []string) {
+	others := c.connectionArgs
+	if len(others) > 0 && others[0] == "--endpoints" {
+		others = others[2:]
+	}
+	c.connectionArgs = append([]string{"--endpoints", strings.Join(endpoints, ",")}, others...)
+}
+
 // commandLine returns a command that users can paste into a shell. It refers to the same cluster as the running one.
 func (c *call) commandLine(args ...string) string {
 	words := slices.Concat([]string{"pontoon"}, args, c.connectionArgs)

@@ -109,10 +109,17 @@ func (c *call) undoCommandLine(a *api.Action) string {
 	if err != nil || strings.Contains(a.Undo, "%00") { // a shell would cut the argument there, and select other keys
 		return "(use the console)"
 	}
+	return c.commandForQuery(q)
+}
 
+// commandForQuery returns the undo command with the change or revision, and the keys, of a query for /v1/undo.
+func (c *call) commandForQuery(q url.Values) string {
 	args := []string{"undo", "--change", q.Get("change")}
+	if q.Has("revision") {
+		args = []string{"undo", "--revision", q.Get("revision")}
+	}
 	if q.Get("events") == api.EventDelete {
-		args = append(args, "--deleted")
+		args = append(args, "--only-deletes")
 	}
 	for _, option := range []string{"prefix", "match"} {
 		for _, value := range q[option] {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
@@ -32,7 +33,7 @@ If you know when the keys were still correct:
   pontoon undo KEY --to 14:02              give one key the value that it had at that time
 
 If you do not:
-  pontoon undo --prefix P                  find the delete that removed keys under P; if there are several, choose one
+  pontoon undo --prefix P                  revert the latest change under P if it is a delete; otherwise, list the deletes
   pontoon undo KEY                         revert the key's latest change; deleting the key requires --delete
   pontoon undo                             list the latest deletes, and choose one
   pontoon history [PREFIX]                 list the latest changes, each with one of these commands:
@@ -40,21 +41,21 @@ If you do not:
   pontoon undo --change 17-42 --prefix P   revert what any client did under P in these revisions
 
 Keys that have since changed again are kept, unless you add --overwrite. Keys with a lease or TTL are skipped.
-If the history does not reach back far enough, missing keys come from a backup, and the plan says so.
+If a time or a revision is older than the history, missing keys come from a backup, and the plan says so.
 A range of revisions can be undone only from the history.
 An undo can be undone too: it prints the command that reverses it.`,
 		Example: "  pontoon undo --prefix app/\n  pontoon undo --prefix app/ --to 'yesterday 17:00' --overwrite --dry-run",
 	}
 	f := addPlanFlags(command)
 	change := command.Flags().String("change", "", "revert this `REVISION`, or the selected keys in a range such as 17-42")
-	deleted := command.Flags().Bool("deleted", false, "with --change, revert only the deletes")
+	onlyDeletes := command.Flags().Bool("only-deletes", false, "with --change, revert only the deletes")
 	q := addMomentFlags(command, "to", "go back to")
 	command.MarkFlagsMutuallyExclusive("change", "to", "revision")
 	return clusterCommand(command, 0, 1, func(c *call) error {
 		if c.Flag("change").Changed {
 			q.Set("change", *change)
 		}
-		if *deleted {
+		if *onlyDeletes {
 			q.Set("events", api.EventDelete)
 		}
 		q["key"] = c.args
@@ -99,7 +100,7 @@ func (u *undoRequest) checkArguments() error {
 		return &exitError{2, "a range of revisions includes the changes of all clients, so " + selectKeys +
 			"\npontoon history shows the complete command for each row"}
 	case u.query.Has("events") && !u.query.Has("change"):
-		return &exitError{2, "--deleted requires --change; pontoon history --deleted shows the command for each delete"}
+		return &exitError{2, "--only-deletes requires --change; pontoon history --deleted shows the command for each delete"}
 	}
 	return nil
 }
@@ -119,19 +120,32 @@ func (u *undoRequest) chooseAmongLatestDeletes() error {
 
 func (u *undoRequest) chooseAmongCandidates(p *api.Plan) error {
 	u.PrintErr(formatWarnings(p))
-	u.PrintErrf("The missing keys were removed by %d deletes. To bring back all keys that existed at a given time, "+
-		"add --to TIME.\n", p.CandidateCount)
+	u.PrintErrln("To bring back all keys that existed at a given time, add --to TIME.")
+	u.PrintErrln("To revert overwritten values too, add --to TIME --overwrite, or use a command from pontoon history.")
+	u.PrintErrf("The missing keys were removed by %s", english.Plural(p.CandidateCount, "delete", ""))
 	if len(p.Candidates) < p.CandidateCount {
-		u.PrintErrln("These are the largest and the newest; pontoon history --deleted lists more.")
+		u.PrintErr(". These are the largest and the newest; pontoon history --deleted lists more")
 	}
+	u.PrintErrln(":")
 	return u.chooseAndRun(p.Candidates)
+}
+
+// suggestBackup returns an error with the command that uses the plan's candidate backup.
+func (u *undoRequest) suggestBackup(p *api.Plan) error {
+	b := p.CandidateBackup
+	q := maps.Clone(u.query)
+	q.Set("revision", fmt.Sprint(b.Revision))
+	u.PrintErr(formatWarnings(p))
+	u.PrintErrf("The history has no delete of these keys, but the backup of %s has keys that are now missing.\n",
+		localTime(b.Time))
+	return &exitError{2, "nothing was changed; to get a plan from that backup, run: " + u.commandForQuery(q)}
 }
 
 // chooseAndRun lists deletes with their commands, and undoes the one that the user chooses. It fails if it cannot ask.
 func (u *undoRequest) chooseAndRun(deletes []api.Action) error {
 	u.PrintErr(u.actionTable(deletes, time.Now()))
 	if *u.flags.yes || !u.canAsk() {
-		return &exitError{2, "nothing was changed; choose one of these deletes, and run its command"}
+		return &exitError{2, "nothing was changed; choose a delete from the list, and run its command"}
 	}
 	answer := u.ask("Enter the revision of the delete to undo:")
 	i := slices.IndexFunc(deletes, func(a api.Action) bool {
@@ -166,6 +180,8 @@ func (u *undoRequest) run() error {
 		return u.suggestRestore(err)
 	case len(plan.Candidates) > 0:
 		return u.chooseAmongCandidates(plan)
+	case plan.CandidateBackup != nil:
+		return u.suggestBackup(plan)
 	case u.hasKey() && u.hasMoment() && plan.Keep.Count > 0 && !u.flags.overwrite:
 		// A key and a moment imply --overwrite. It is added only now, because it rules out the member's backups.
 		u.flags.overwrite = true
@@ -207,6 +223,7 @@ func (u *undoRequest) findPlan() (*api.Plan, error) {
 		}
 		u.Client = other
 		if plan, otherErr := u.plan(); otherErr == nil {
+			u.setEndpointsArg(options.Endpoints) // a suggested command must reach the same backups
 			return plan, nil
 		}
 	}
@@ -231,12 +248,12 @@ func (u *undoRequest) plan() (plan *api.Plan, err error) {
 	return plan, err
 }
 
-var errNoDelete = errors.New("nothing to undo: neither the history nor the backups show a missing key in this selection")
+var errNoDelete = errors.New("nothing to undo: found no deleted keys in this selection")
 
 // checkFound returns an error if the member was asked for a change, or to look one up, and has found none.
 func (u *undoRequest) checkFound(p *api.Plan) error {
 	switch {
-	case p.Change != nil || p.Backup != nil || len(p.Candidates) > 0:
+	case p.Change != nil, p.Backup != nil, len(p.Candidates) > 0, p.CandidateBackup != nil:
 		return nil
 	case u.query.Has("change"):
 		return &exitError{4, "nothing to undo: that revision changed none of the selected keys that you may read; " +
@@ -269,9 +286,7 @@ func (u *undoRequest) noDeleteHint() string {
 	case revisionRange.MatchString(key):
 		return "did you mean " + u.commandLine("undo", "--change", key)
 	}
-	return "to revert a write, find its command with pontoon history, or add --to TIME --overwrite\n" +
-		"for the backups of other members, add them to --endpoints; for those from before pontoon recover, " +
-		"use pontoon restore DIR --prefix P"
+	return "to revert a write, find its command with pontoon history"
 }
 
 // whyNoChanges says what to try if a plan changes nothing.

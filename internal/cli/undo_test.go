@@ -77,8 +77,9 @@ func TestUndoLatestDelete(t *testing.T) {
 	u.succeed("del jobs/done", "put app/b new", "put app/lock you --ttl 1h", "del app/lock")
 
 	u.run("history --deleted", `^6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/ `+
-		` pontoon undo --change 6 --deleted --endpoints \S+\n7 .* deleted jobs/done [^\n]*\n <nil>`)
-	u.run("undo --prefix app/ --yes", `Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
+		` pontoon undo --change 6 --only-deletes --endpoints \S+\n7 .* deleted jobs/done [^\n]*\n <nil>`)
+	u.run("undo --prefix app/ --yes", "revert overwritten values.*1 delete:.*undo --change 6 .*nothing was changed")
+	u.runWith(strings.NewReader("6\ny\n"), "undo --prefix app/", `Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
 		`Values .*1 key is back. To reverse this, run: pontoon undo --change 11 `)
 	u.run("ls --values", "^app/a\t1\napp/b\tnew\n <nil>")
 	u.run("undo --change 11 --yes", "1 key was deleted")
@@ -92,7 +93,7 @@ func TestUndoHints(t *testing.T) {
 	u := newUser(t)
 	u.succeed("put app/a 1", "put app/b 1", "del --prefix app/", "put app/tmp 1", "del app/tmp", "put c 1", "put c 2")
 	u.run("undo --change 4-6", "select the keys .*pontoon history shows the complete command")
-	u.run("undo c --deleted", "requires --change")
+	u.run("undo c --only-deletes", "requires --change")
 	u.run("undo app/", "did you mean pontoon undo --prefix app/")
 	u.run("undo 4", "did you mean pontoon undo --change 4")
 	u.run("undo --prefix c --revision 7", "add --overwrite")
@@ -126,6 +127,15 @@ func TestUndoAsksOtherMembers(t *testing.T) {
 	if atNew.Load() || !atOld.Load() {
 		t.Error("the plan was not applied by the member that made it")
 	}
+
+	// Even with --yes, a backup that the member has found is only suggested. The command starts at that member.
+	var applied atomic.Bool
+	without, with := member(`{}`, &applied), member(`{"candidate_backup":{"revision":7}}`, &applied)
+	user{t, without + "," + with}.run("undo --prefix app/ --yes",
+		"nothing was changed.*: pontoon undo --revision 7 --prefix app/ --endpoints "+with+","+without+"$")
+	if applied.Load() {
+		t.Error("the command applied a suggestion, want no POST")
+	}
 }
 
 func TestHistoryOfRepeatedWrites(t *testing.T) {
@@ -150,7 +160,7 @@ func TestUndoCommandLine(t *testing.T) {
 	c := call{connectionArgs: []string{"--ca", "c"}}
 	for query, want := range map[string]string{
 		"change=7-9&prefix=a+b&prefix=c":     "pontoon undo --change 7-9 --prefix 'a b' --prefix c --ca c",
-		"change=9&events=delete&match=a%2Ab": "pontoon undo --change 9 --deleted --match 'a*b' --ca c",
+		"change=9&events=delete&match=a%2Ab": "pontoon undo --change 9 --only-deletes --match 'a*b' --ca c",
 		"change=7-9&key=--yes":               "pontoon undo --change 7-9 --ca c -- --yes",
 		"change=7-9&key=a%0A%27%FF1":         `pontoon undo --change 7-9 $'a\012\047\3771' --ca c`,
 		"change=7-9&prefix=a%00b":            "(use the console)",
@@ -167,7 +177,7 @@ func TestUndoDoesNotChoose(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	u.succeed("put app/a 1", "put app/b 1", "del --prefix app/", "put app/job 1", "del app/job")
-	const list = "2 deletes.*2 keys under app/ +pontoon undo --change 4 --deleted --prefix app/ .*app/job .*nothing was changed"
+	const list = "2 deletes.*2 keys under app/ +pontoon undo --change 4 --only-deletes --prefix app/ .*app/job .*nothing was changed"
 	u.run("undo --prefix app/ --yes", list)
 	u.runWith(os.Stdin, "undo --prefix app/", list)
 	u.runWith(strings.NewReader("4\ny\n"), "undo --prefix app/", "2 keys are back")
@@ -177,7 +187,7 @@ func TestUndoDoesNotChoose(t *testing.T) {
 func TestUndoOnlyDeletes(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
-	u.succeed("put app/a 1", "put app/b 2", "del app/a", "undo --change 3-4 --prefix app/ --deleted --yes")
+	u.succeed("put app/a 1", "put app/b 2", "del app/a", "undo --change 3-4 --prefix app/ --only-deletes --yes")
 	u.run("ls", "^app/a\napp/b\n <nil>")
 }
 
@@ -211,8 +221,8 @@ func TestChooseDelete(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	u.succeed("put a/1 x", "put b/1 y", "del a/1", "del b/1")
-	u.runWith(os.Stdin, "undo", "4 .* deleted a/1 +pontoon undo --change 4 .*\n5 .* deleted b/1 .*choose one")
-	u.runWith(strings.NewReader("4\ny\n"), "undo --yes", "choose one")
+	u.runWith(os.Stdin, "undo", "4 .* deleted a/1 +pontoon undo --change 4 .*\n5 .* deleted b/1 .*choose a delete")
+	u.runWith(strings.NewReader("4\ny\n"), "undo --yes", "choose a delete")
 	for _, answers := range []string{"", "\ny\n", "3\ny\n", "4\nn\n"} {
 		u.runWith(strings.NewReader(answers), "undo", "nothing was changed")
 	}

@@ -115,7 +115,8 @@ func TestConsoleLongRevisions(t *testing.T) {
 	}
 }
 
-// A folder's undo offers its only delete, even if there were writes since. Other changes can be selected.
+// A folder's undo offers its only delete, but the user must select it if there were writes since. Other changes can be
+// selected, too.
 func TestConsoleUndoFolder(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
@@ -134,6 +135,9 @@ func TestConsoleUndoFolder(t *testing.T) {
 	member.Put("logs/c", "later")
 	b.waitForText("#list .folder", "1 key")
 	b.undoFolder("logs/")
+	b.waitForText("#undo-plan", "To revert overwritten values")
+	b.waitFor(undoIsDisabled)
+	b.click("#undo-plan .candidate", "deleted 2 keys under logs/")
 	b.waitForText("#undo-plan", "Create 2 keys")
 	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/logs/c", "") // is now the latest delete, but not in the plan
 	b.click("#ask button", "Undo")
@@ -142,7 +146,7 @@ func TestConsoleUndoFolder(t *testing.T) {
 	member.Want(http.StatusNotFound, "GET", "/v1/kv/logs/c", "")
 }
 
-// If the history is too short, the plan names the backup, and says what cannot be recovered.
+// If the history is too short, the page suggests a backup, and makes a plan once the user has selected it.
 func TestConsoleUndoFromBackup(t *testing.T) {
 	t.Parallel()
 	needChromium(t)
@@ -160,8 +164,11 @@ func TestConsoleUndoFromBackup(t *testing.T) {
 	b := newTab(t, phoneWidth, phoneHeight)
 	b.open(member.URL)
 	b.undoFolder("app/")
+	b.waitForText("#undo-plan", "a backup has keys that are now missing")
+	b.waitFor(undoIsDisabled)
+	b.checkLegible()
+	b.click("#undo-plan .candidate", "Use the backup of ")
 	b.waitForText("#undo-plan .warning", "Using the backup of ")
-	b.waitForText("#undo-plan .warning", "cannot be recovered.")
 	b.waitForText("#undo-plan", "Create 1 key")
 	b.checkLegible()
 
@@ -268,6 +275,25 @@ func TestConsoleUndoCandidates(t *testing.T) {
 	b.waitForText("#list .folder", "3 keys")
 	member.Get("shop/config/a", "x")
 	member.Want(http.StatusNotFound, "GET", "/v1/kv/shop/jobs/1", "")
+}
+
+// The first keys of a plan do not hide that it also brings back the keys of other folders.
+func TestConsolePlanCountsFolders(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	for i := range 6 {
+		member.Put(fmt.Sprint("shop/jobs/", i), "x")
+	}
+	for _, key := range []string{"shop/name", "shop/routes/a", "shop/routes/b"} {
+		member.Put(key, "x")
+	}
+	member.Want(http.StatusOK, "DELETE", "/v1/kv?prefix=shop/", "")
+	b := newTab(t, phoneWidth, phoneHeight)
+	b.open(member.URL)
+	b.undoRow("deleted 9 keys")
+	for _, want := range []string{"6 keys under shop/jobs/", "1 key directly in shop/", "2 keys under shop/routes/"} {
+		b.waitForText("#undo-plan .folders", want)
+	}
 }
 
 // Undo deletes a new key only if the user selects its creation.

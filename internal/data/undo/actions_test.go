@@ -182,6 +182,32 @@ func TestCandidates(t *testing.T) {
 	}
 }
 
+func TestCandidateIsCertain(t *testing.T) {
+	for _, row := range []struct {
+		name, script string
+		want         bool
+	}{
+		{"one revision", "0 al a/1= a/2=; 9 al -a/", true},
+		{"deleted again after an undo", "0 al a=; 0 al -a; 0 al a=; 0 al -a", true},
+		{"a lock has changed since", "0 al a=; 9 al -a; 20 al lock=leased; 21 al -lock", true},
+		{"an unreadable key has changed since", "0 al a=; 9 al -a; 20 al secret=", true},
+		{"several revisions", "0 al a/1= a/2=; 9 al -a/1; 9 al -a/2", false},
+		{"several rows", "0 al a/1= a/2=; 9 al -a/1; 20 al -a/2", false},
+		{"a key was overwritten since", "0 al a= b=good; 9 al -a; 20 al b=wrong", false},
+		{"a key has gained a lease since", "0 al a= b=; 9 al -a; 20 al b=leased", false},
+		{"no delete", "0 al a=good; 9 al a=wrong", false},
+	} {
+		s := newState(t, row.script, false)
+		found, err := newLog(s).Candidates(viewAt(t, s, 0))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found.Certain != row.want {
+			t.Errorf("%s: Certain is %v, want %v", row.name, found.Certain, row.want)
+		}
+	}
+}
+
 // A range that is limited to its deletes brings back the newest value of each key.
 func TestBeforeDeletes(t *testing.T) {
 	eachLog(t, "script", "0 al a=1; 0 al -a; 0 al a=2 b=; 0 al -a", func(t *testing.T, l *Log) {

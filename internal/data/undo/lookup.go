@@ -16,9 +16,12 @@ import (
 // This file finds the arguments for an undo when the user has selected only keys.
 
 // LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none.
-func (l *Log) LatestChange(to int64) (revision int64, err error) {
+func (l *Log) LatestChange(to int64) (revision int64, err error) { return l.latest(to, l.selects) }
+
+// latest returns the latest revision up to the given one with a change for which counts returns true, or 0.
+func (l *Log) latest(to int64, counts func(*history.KeyChange) bool) (revision int64, err error) {
 	err = l.backward(Range{Last: to}, func(r *history.Revision) bool {
-		keep(r, l.selects)
+		keep(r, counts)
 		if len(r.Changes) > 0 {
 			revision = r.Number
 		}
@@ -34,9 +37,14 @@ const shownCandidates = 5
 type Candidates struct {
 	Count int
 	Shown []api.Action // the largest and the newest ones, newest first
-	// If Count is 1, Log.Before(Range) undoes the candidate.
-	Log   *Log
-	Range Range
+	// Certain is set if there is nothing to choose: the only candidate is a single revision, and is the latest change of
+	// the selected keys, apart from keys with leases. Log.Before(Range) then undoes it.
+	//
+	// Being the only candidate is not enough. A row with several revisions may mix a mistake with the routine deletes of
+	// a job queue. And if the keys have changed since, the user may mean that change instead.
+	Certain bool
+	Log     *Log
+	Range   Range
 	// Leased has the missing keys that had a lease, without their values. Their deletes are not candidates.
 	Leased Source
 }
@@ -52,7 +60,16 @@ func (l *Log) Candidates(base *kv.View) (Candidates, error) {
 	}
 
 	g := grouper{log: &deletes, rowsLeft: math.MaxInt, marked: revisions, emit: c.add}
-	err = g.run(base.Revision())
+	if err := g.run(base.Revision()); err != nil {
+		return c, err
+	}
+	if c.Count != 1 || c.Range.First != c.Range.Last {
+		return c, nil
+	}
+
+	isPermanent := func(change *history.KeyChange) bool { return l.selects(change) && !change.Leased() }
+	latest, err := l.latest(base.Revision(), isPermanent)
+	c.Certain = latest == c.Range.Last
 	return c, err
 }
 

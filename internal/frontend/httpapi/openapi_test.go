@@ -389,7 +389,7 @@ var apiTypes = []any{api.Member{}, api.MemberList{}, api.MemberAdd{}, api.Member
 	api.LeaderTransfer{}, api.Status{}, api.Sizes{}, api.Peer{},
 	api.List{}, api.Trailer{}, api.Deleted{}, api.Imported{}, api.History{}, api.Lease{}, api.LeaseList{}, api.Token{},
 	api.Plan{}, api.PlanKeys{}, api.PlanValue{},
-	api.Fallback{}, api.Action{}, api.Actions{}, api.HistoryStatus{}, api.RestoredTokens{},
+	api.Fallback{}, api.CandidateBackup{}, api.Action{}, api.Actions{}, api.HistoryStatus{}, api.RestoredTokens{},
 	api.Backup{}, api.BackupList{}, api.BackupStatus{},
 	api.TokenList{}, api.TokenUpdate{}, api.Rights{},
 	api.Grant{}, api.TxnResult{}, api.OpResult{}, api.DeleteOp{}, api.GetResult{},

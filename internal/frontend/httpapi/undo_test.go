@@ -192,34 +192,46 @@ func TestUndoLatestDelete(t *testing.T) {
 		200 ~ "candidate_count":2,"create":{"count":0},
 
 		POST /v1/undo?prefix=a/
-		400 bad_request ~ 2 deletes match the selection
+		400 bad_request ~ cannot tell which change to undo
 		  calls read whole=true
 
 		GET /v1/undo?prefix=a/released
 		200 ~ "leased":{"count":1,"items":[{"key":"a/released"}]}
 
+		# Nor does it choose the only delete if a selected key has been written since.
 		GET /v1/undo?prefix=a/1&prefix=a/2
+		200 ~ "candidate_count":1,"create":{"count":0},
+
+		POST /v1/undo?prefix=a/1&prefix=a/2
+		400 bad_request ~ cannot tell which change to undo
+		  calls read whole=true
+
+		# Later changes of keys with leases do not count.
+		GET /v1/undo?prefix=a/1&prefix=a/released
 		200 = {"revision":5,"time":"2026-01-02T14:00:10Z","base":12,"change":{"first_revision":6,"last_revision":6,
-		  ... "time":"2026-01-02T14:00:20Z","last_time":"2026-01-02T14:00:20Z","by":"root","written":0,"deleted":2,
-		  ... "prefix":"a/","undo":"change=6\u0026events=delete\u0026prefix=a%2F1\u0026prefix=a%2F2"},
+		  ... "time":"2026-01-02T14:00:20Z","last_time":"2026-01-02T14:00:20Z","by":"root","written":0,"deleted":1,
+		  ... "key":"a/1","undo":"change=6\u0026events=delete\u0026key=a%2F1"},
 		  ... "create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"overwrite":{"count":0},
-		  ... "delete":{"count":0},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},"leased":{"count":0},
+		  ... "delete":{"count":0},"keep":{"count":0},"leased":{"count":0},
 		  ... "values":[{"key":"a/1","restored":"one"}]}
 
 		GET /v1/undo?prefix=c/
 		200 ~ {"revision":12,"base":12,"create":{"count":0},
 
 		# A delete after the plan does not take the place of the one in the plan.
-		DELETE /v1/kv/a/2
+		PUT /v1/kv/a/10
+		201
+
+		DELETE /v1/kv/a/10
 		204
 
-		POST /v1/undo?prefix=a/1&prefix=a/2&base=12
-		200 = {"put":1,"deleted":0,"skipped":0,"revision":14,"first_revision":14}
+		POST /v1/undo?prefix=a/1&base=12
+		200 = {"put":1,"deleted":0,"skipped":0,"revision":15,"first_revision":15}
 
 		GET /a/1
 		200 = one
 
-		GET /a/2
+		GET /a/10
 		404
 
 		GET /a/old

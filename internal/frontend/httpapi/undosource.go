@@ -30,7 +30,7 @@ import (
 //	restore=true       in its body, which is a backup
 //	revision or at     at that moment                        from before that moment
 //	change             before that change                    from before that change (never for a range)
-//	none of these      before the change that lookUp finds   with a key that was gone when the history started
+//	none of these      before the change that lookUp finds   none; the plan only suggests a backup
 
 // prepare sets the base, and returns the source. Neither keeps the history in memory.
 func (u *undoCall) prepare() (undo.Source, error) {
@@ -153,7 +153,7 @@ func (u *undoCall) before(log *undo.Log, change undo.Range) (source undo.Source,
 	return source, err
 }
 
-// lookUp finds the change to undo for a request that selects only keys. It never chooses among several.
+// lookUp finds the change to undo for a request that selects only keys. It never guesses.
 func (u *undoCall) lookUp(state *kv.State) (undo.Source, error) {
 	log, err := u.c.changeLog(state.History(), u.keys)
 	if err != nil {
@@ -183,16 +183,17 @@ func (u *undoCall) beforeLatestChange(log *undo.Log, revision int64) (undo.Sourc
 	return func(visit func(*undo.Version) error) error { return visit(&undo.Version{Key: now.Key}) }, nil
 }
 
-// fromCandidates returns the keys before the only candidate delete. If there are several, the plan only lists
-// them. If there is none, it uses a backup that contains a deleted key, if there is one.
+// fromCandidates returns the keys before a candidate delete if there is nothing to choose. Otherwise, the plan only
+// lists the candidates or, if there are none, suggests a backup.
 func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, error) {
 	found, err := log.Candidates(u.Base)
 	if err != nil {
 		return nil, err
 	}
+	u.Plan.Revision = u.Base.Revision()
 	if h := state.History(); h.Compacted() > 0 {
 		if found.Count == 0 {
-			source, err := u.fromDeleteBeforeHistory(state)
+			source, err := u.suggestBackup(h)
 			if !errors.Is(err, errNoBackup) {
 				return source, err
 			}
@@ -200,19 +201,21 @@ func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, 
 		u.warnOfOlderChanges(h)
 	}
 
-	u.Plan.Revision = u.Base.Revision()
 	switch {
 	case found.Count == 0:
 		return found.Leased, nil
-	case found.Count == 1:
+	case found.Certain:
 		return u.before(found.Log, found.Range)
 	case u.Apply != nil:
-		return nil, badRequest(fmt.Sprintf("%d deletes match the selection; GET /v1/undo lists them", found.Count))
+		return nil, badRequest("cannot tell which change to undo; choose one of the candidates that GET /v1/undo lists")
 	}
 	u.Plan.Candidates = found.Shown
 	u.Plan.CandidateCount = found.Count
-	return func(func(*undo.Version) error) error { return nil }, nil
+	return noKeys, nil
 }
+
+// noKeys is the source of a plan that only says what the user can choose.
+func noKeys(func(*undo.Version) error) error { return nil }
 
 func (u *undoCall) warnOfOlderChanges(h history.History) {
 	start := fmt.Sprint("revision ", h.Compacted()+1)
@@ -223,24 +226,24 @@ func (u *undoCall) warnOfOlderChanges(h history.History) {
 		"use pontoon undo --prefix P --to TIME, with a time before the delete.", start)
 }
 
-// fromDeleteBeforeHistory returns the newest backup with a selected key that was deleted before the history started.
-// Comparing with the start of the history, not with the current keys, makes a repeated undo find the same backup.
-func (u *undoCall) fromDeleteBeforeHistory(state *kv.State) (undo.Source, error) {
-	h := state.History()
-	start, err := u.view(state, h.Compacted())
-	if err != nil {
-		return nil, err
-	}
+// suggestBackup adds the newest backup from before the history that has a selected key that is now missing to the plan,
+// or returns errNoBackup. A backup does not show why the key was deleted, so the user has to choose it.
+func (u *undoCall) suggestBackup(h history.History) (undo.Source, error) {
 	isEarlier := func(b api.Backup) bool { return b.Revision < h.Compacted() }
-	wasDeleted := func(v *undo.Version) bool {
-		_, exists := start.Get(v.Key)
+	isMissing := func(v *undo.Version) bool {
+		_, exists := u.Base.Get(v.Key)
 		return !exists && !v.Leased
 	}
-	b, err := u.findBackup(h, isEarlier, wasDeleted)
+	b, err := u.findBackup(h, isEarlier, isMissing)
 	if err != nil {
 		return nil, err
 	}
-	return u.useBackup(h, b, api.Fallback{LostUntil: h.FirstTime(), LostUntilRevision: h.Compacted()})
+	if u.Apply != nil {
+		return nil, badRequest(fmt.Sprintf("cannot tell which change to undo; "+
+			"to get the missing keys from the newest backup that has any of them, add revision=%d", b.Revision))
+	}
+	u.Plan.CandidateBackup = &api.CandidateBackup{Revision: b.Revision, Time: b.Time}
+	return noKeys, nil
 }
 
 // fromBackupAtRevision returns the newest backup up to a revision. A request with a base applies a plan that the user

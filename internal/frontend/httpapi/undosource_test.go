@@ -152,6 +152,9 @@ func backupChoice(t *testing.T, h http.Handler, query string) string {
 	t.Helper()
 	var p api.Plan
 	askJSON(t, h, "GET", "/v1/undo?"+query, "", http.StatusOK, &p, strings.TrimSpace(asApp))
+	if b := p.CandidateBackup; b != nil {
+		return fmt.Sprintf("backup %d, only suggested, create %d", b.Revision, p.Create.Count)
+	}
 	if p.Backup == nil {
 		return fmt.Sprintf("history %d, create %d", p.Revision, p.Create.Count)
 	}
@@ -162,7 +165,8 @@ func backupChoice(t *testing.T, h http.Handler, query string) string {
 func TestUndoChoosesBackup(t *testing.T) {
 	h, _, _ := newOldMistake(t)
 	for query, want := range map[string]string{
-		"prefix=a/":                         "backup 4, lost until 14:00:40 or 7, create 1",
+		"prefix=a/":                         "backup 4, only suggested, create 0",
+		"key=a/1":                           "backup 4, only suggested, create 0",
 		"prefix=a/&revision=5":              "backup 4, lost until 00:00:00 or 5, create 1",
 		"prefix=a/&revision=3":              "backup 3, lost until 00:00:00 or 3, create 1",
 		"prefix=a/&change=6":                "backup 4, lost until 00:00:00 or 5, create 1",
@@ -204,14 +208,16 @@ func TestUndoFromBackup(t *testing.T) {
 		{call: "GET /v1/undo?prefix=a/&change=6-8", headers: asApp, status: 410, text: "~--revision 5"},
 		{call: "GET /v1/undo?prefix=b/", headers: asApp, status: 403, code: api.CodeForbidden},
 		{call: "GET /v1/undo?match=*gone&at=2026-01-02T14:00:25Z", headers: asApp, status: 403, code: api.CodeForbidden},
-		{call: "POST /v1/undo?prefix=a/", headers: asReader, status: 403, code: api.CodeForbidden},
+		{call: "POST /v1/undo?prefix=a/", headers: asApp, status: 400, text: "~add revision=4"},
+		{call: "POST /v1/undo?prefix=a/&revision=4", headers: asReader, status: 403, code: api.CodeForbidden},
 		{call: "POST /v1/undo?prefix=a/&revision=4&base=6", headers: asApp, status: 410, text: "~make a new plan"},
 
 		{call: "POST /v1/undo?prefix=a/&revision=4&base=8&delete", headers: asApp, status: 410, text: "~restore BACKUP"},
-		{call: "POST /v1/undo?prefix=a/&overwrite", headers: asRoot, status: 410, text: "~restore /hidden/4"},
+		{call: "POST /v1/undo?prefix=a/&revision=4&overwrite", headers: asRoot, status: 410, text: "~restore /hidden/4"},
 		{call: "POST /v1/undo?prefix=a/&revision=4&base=8", headers: asApp, status: 200, text: `~"put":1,"deleted":0,`},
 		{call: "GET /a/1", headers: asApp, status: 200, text: "second"},
 		{call: "GET /b/gone", headers: asRoot, status: 404},
+		{call: "GET /v1/undo?prefix=a/", headers: asApp, status: 200, text: `~"base":9,"create":{"count":0}`}, // nothing is missing
 	})
 }
 
@@ -298,8 +304,10 @@ func TestPlanWarnsOfShortHistory(t *testing.T) {
 	var p api.Plan
 	askJSON(t, h, "GET", "/v1/undo?prefix=big/", "", http.StatusOK, &p, strings.TrimSpace(asRoot))
 
-	b.do(kv.Command{Op: kv.OpDropHistory, Revision: p.Change.FirstRevision})
-	if got := planWarnings(t, h, "prefix=big/"); !strings.Contains(got, "may have dropped the beginning") {
+	row := p.Candidates[0]
+	b.do(kv.Command{Op: kv.OpDropHistory, Revision: row.FirstRevision})
+	rest := fmt.Sprintf("prefix=big/&change=%d-%d", row.FirstRevision+1, row.LastRevision)
+	if got := planWarnings(t, h, rest); !strings.Contains(got, "may have dropped the beginning") {
 		t.Errorf("without the first delete: warnings %q", got)
 	}
 }

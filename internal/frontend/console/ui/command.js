@@ -26,7 +26,7 @@ function parseOption(option) {
 }
 
 function flagsOf({name, value}) {
-  if (name === 'events') return ['--deleted'];
+  if (name === 'events') return ['--only-deletes'];
   if (name === 'overwrite') return ['--overwrite'];
   if (name === 'key') return ['--match', value]; // pontoon restore has no KEY argument
   return [`--${name}`, value];

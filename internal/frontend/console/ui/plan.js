@@ -6,6 +6,7 @@ import {brokenJSON, diff} from './formats.js';
 import {localTime} from './times.js';
 
 const shownKeys = 5; // of each group
+const shownFolders = 10; // of each group
 
 const groups = {
   create: keys => `Create ${keys}`,
@@ -42,7 +43,10 @@ export function describeKeys(plan) {
 
 // describeCandidates returns a button for each delete that the user may have meant. It calls select with its action.
 export function describeCandidates({candidates, candidate_count}, select) {
-  const parts = [el('h3', {}, `${plural(candidate_count, 'delete')} can be undone. Select one to see its plan.`)];
+  const parts = [
+    el('h3', {}, `${plural(candidate_count, 'delete')} can be undone. Select a delete to see its plan.`),
+    el('p', {className: 'quiet'}, 'To revert overwritten values instead, select that change above.'),
+  ];
   if (candidate_count > candidates.length)
     parts.push(el('p', {className: 'quiet'}, 'These are the largest and the newest. For others, use pontoon history.'));
   for (const action of candidates.toSorted((a, b) => b.deleted - a.deleted)) {
@@ -51,6 +55,14 @@ export function describeCandidates({candidates, candidate_count}, select) {
     parts.push(el('button', {type: 'button', className: 'candidate', onclick: () => select(action)}, what, facts));
   }
   return parts;
+}
+
+// describeCandidateBackup returns a button that calls select, for the backup of the given time.
+export function describeCandidateBackup(time, select) {
+  return [
+    el('h3', {}, 'The history has no delete to undo here, but a backup has keys that are now missing.'),
+    el('button', {type: 'button', className: 'candidate', onclick: select}, `Use the backup of ${localTime(time)}`),
+  ];
 }
 
 function describeChange(action) {
@@ -77,12 +89,37 @@ function describeGroup({count, items = []}, heading, values) {
   if (!count) return [];
   const keys = items.slice(0, shownKeys).map(keyOf);
   const parts = [el('h3', {}, heading(plural(count, 'key')))];
+  if (count > keys.length) parts.push(describeFolders(items.map(keyOf), count));
   for (const key of keys) {
     parts.push(el('p', {className: 'key'}, keyText(key)));
     if (values.has(key)) parts.push(describeValue(values.get(key)));
   }
   if (count > keys.length) parts.push(el('p', {className: 'quiet'}, `and ${plural(count - keys.length, 'more key')}`));
   return parts;
+}
+
+// describeFolders counts a group's keys by folder, because the first keys alone would not show that a plan also
+// includes another application's folder. keys are the group's first keys, in order, and count is the size of the group.
+function describeFolders(keys, count) {
+  const folders = [...countByFolder(keys)].slice(0, shownFolders);
+  const lines = folders.map(([folder, n]) => `${plural(n, 'key')} ${folder}`);
+  const counted = folders.reduce((sum, [, n]) => sum + n, 0);
+  if (counted < count) lines.push(`${plural(count - counted, 'more key')}, which may be in other folders`);
+  return el('ul', {className: 'folders'}, ...lines.map(line => el('li', {}, line)));
+}
+
+// countByFolder returns the number of keys in the folder that contains all of them, and under each of its subfolders.
+// The keys of the map are phrases such as "under app/jobs/".
+function countByFolder(keys) {
+  const parent = parentsOf(keys[0] ?? '').findLast(folder => keys.at(-1).startsWith(folder)) ?? '';
+  const inParent = parent ? `directly in ${keyText(parent)}` : 'outside of any folder';
+  const counts = new Map();
+  for (const key of keys) {
+    const slash = key.indexOf('/', parent.length);
+    const place = slash < 0 ? inParent : `under ${keyText(key.slice(0, slash + 1))}`;
+    counts.set(place, (counts.get(place) ?? 0) + 1);
+  }
+  return counts;
 }
 
 // versionsOf returns the current and the restored entry for an item of a plan's values. A missing one is null.

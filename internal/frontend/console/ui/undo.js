@@ -8,7 +8,15 @@ import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './act
 import {describeCommand} from './command.js';
 import {ask, field} from './dialog.js';
 import {interruptLongRead, longRead} from './longread.js';
-import {changesKeys, describeCandidates, describeKeys, describePlan, describeResult, warning} from './plan.js';
+import {
+  changesKeys,
+  describeCandidateBackup,
+  describeCandidates,
+  describeKeys,
+  describePlan,
+  describeResult,
+  warning,
+} from './plan.js';
 import {mayWrite} from './rights.js';
 import {formatTime, localTime} from './times.js';
 
@@ -43,11 +51,11 @@ class ChangePicker {
     return this.when.value ? {request: this.when.value} : {request: query(keys), lookup: keys};
   }
 
-  // select selects an action, even one that is too old for the list of changes.
-  select(action) {
-    const isListed = [...this.when.options].some(option => option.value === action.undo);
-    if (!isListed) this.when.add(optionForAction(action), 1);
-    this.when.value = action.undo;
+  // select selects an option, and adds it if it is not in the list of changes.
+  select(option) {
+    const isListed = [...this.when.options].some(listed => listed.value === option.value);
+    if (!isListed) this.when.add(option, 1);
+    this.when.value = option.value;
   }
 }
 
@@ -150,6 +158,7 @@ class UndoDialog {
   drawResponse(plan, {request, lookup}) {
     const isCreation = lookup?.key && plan.change && plan.keep.count > 0;
     if (plan.candidates?.length) this.drawCandidates(plan);
+    else if (plan.candidate_backup) this.drawCandidateBackup(plan.candidate_backup, request);
     else if (isCreation) this.drawNote('The latest change created this key. To delete it, select that change above.');
     else if (plan.restoreFrom) this.draw(describeRestore(plan, this.withOverwrite(selectionOf(request))));
     else if (plan.backup) this.drawPlan(plan, `${selectionOf(request)}&revision=${plan.revision}`);
@@ -160,11 +169,17 @@ class UndoDialog {
   }
 
   drawCandidates(plan) {
-    const select = action => {
-      this.picker.select(action);
-      this.updateFromButton();
-    };
-    this.draw(describeCandidates(plan, select));
+    this.draw(describeCandidates(plan, action => this.select(optionForAction(action))));
+  }
+
+  drawCandidateBackup({revision, time}, request) {
+    const option = el('option', {value: `${request}&revision=${revision}`}, `The backup of ${localTime(time)}`);
+    this.draw(describeCandidateBackup(time, () => this.select(option)));
+  }
+
+  select(option) {
+    this.picker.select(option);
+    this.updateFromButton();
   }
 
   // drawPlan shows a plan. The member recomputes exactly this plan from the request and the plan's base.
