@@ -401,7 +401,7 @@ func readError(resp *http.Response, body io.Reader) error {
 		Detail:  string(text[:min(len(text), 200)]),
 		Status:  resp.StatusCode,
 		Outcome: api.OutcomeNotApplied,
-		Hint:    "check that the endpoint is the client port of a Pontoon member",
+		Hint:    "check that the endpoint is the client port of a Pontoon member; it may still be running etcd",
 	}
 	if resp.StatusCode >= 500 {
 		e.Outcome = api.OutcomeUnknown

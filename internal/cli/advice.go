@@ -39,9 +39,10 @@ func (s survey) backupAdvice() string {
 	case slices.ContainsFunc(s.backups(), isElsewhere):
 		return ""
 	case len(s.backups()) > 0:
-		return "backups are only on the same disks as the data: set --backup-dir to another disk or to s3://BUCKET/PREFIX"
+		return "backups are only on the same disks as the data: " +
+			"set PONTOON_BACKUP_DIR to another disk or to s3://BUCKET/PREFIX"
 	}
-	return "backups are off, so undo reaches no further than the history: see --backup-dir in pontoon help flags"
+	return "backups are off, so undo reaches no further than the history: set PONTOON_BACKUP_DIR to a directory"
 }
 
 func (s survey) historyAdvice() string {
@@ -50,10 +51,28 @@ func (s survey) historyAdvice() string {
 		case api.DiskLow:
 			return "the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes"
 		case api.MemoryLow:
-			return "the history was shortened for lack of memory: to keep more, add memory, and raise --max-data-bytes if it is set"
+			return s.reword(status.ID, "the history was shortened for lack of memory: "+
+				"to keep more, add memory, and raise --max-data-bytes if it is set")
 		}
 	}
 	return ""
+}
+
+// reword returns advice with the settings that a member accepts. Only a member with etcd's settings has a given name.
+func (s survey) reword(id uint64, advice string) string {
+	if s.name(id) == displayName(id, "") {
+		return advice
+	}
+	return config.RewordForEtcd(advice)
+}
+
+// rewordAdvice applies reword to the advice for each member.
+func (s survey) rewordAdvice() {
+	for _, m := range s {
+		for i, advice := range m.advice {
+			m.advice[i] = s.reword(m.ID, advice)
+		}
+	}
 }
 
 // findSmallDisks adds advice for each member that has no room for all of its backups, or for updates of its data.
@@ -65,7 +84,7 @@ func (s survey) findSmallDisks() {
 		}
 		if b := m.status.Backups; b != nil && b.Shortened {
 			s[i].advice = append(s[i].advice, "backups were deleted or skipped for lack of disk space: "+
-				"free some space, or set --backup-dir to another disk")
+				"free some space, or set PONTOON_BACKUP_DIR to another disk")
 		}
 	}
 }
@@ -116,8 +135,8 @@ func (s survey) compareFlags() {
 			})
 			others := slices.DeleteFunc(slices.Clone(known), func(o api.Status) bool { return value(o, flag) == own })
 			if 2*len(others) >= len(known) {
-				s[i].advice = append(s[i].advice, fmt.Sprintf("--%s is %s, but %s on member %d: set the same value",
-					flag, own, value(others[0], flag), others[0].ID))
+				s[i].advice = append(s[i].advice, fmt.Sprintf("--%s is %s, but %s on member %s: set the same value",
+					flag, own, value(others[0], flag), s.name(others[0].ID)))
 			}
 		}
 	}
@@ -150,7 +169,7 @@ func (s survey) findDataLimit() {
 		} else if !hasLimit(m.status) {
 			continue
 		}
-		s[i].advice = append(s[i].advice, fmt.Sprintf("--max-data-bytes of member %d %s all members to %d MiB: "+
-			"restart it with a higher value or more memory", m.ID, verb, limit>>20))
+		s[i].advice = append(s[i].advice, fmt.Sprintf("--max-data-bytes of member %s %s all members to %d MiB: "+
+			"restart it with a higher value or more memory", s.name(m.ID), verb, limit>>20))
 	}
 }

@@ -107,7 +107,7 @@ Members also write backups on a schedule; pontoon backup list shows them.`,
 		if err != nil {
 			return err
 		}
-		return c.report(end, summarize(end))
+		return c.report(end, summarize(end, false))
 	})
 }
 
@@ -153,10 +153,13 @@ func backupTable(backups []api.Backup, now time.Time) string {
 	return table(rows)
 }
 
-// summarize returns a one-line summary of a backup.
-func summarize(end api.Trailer) string {
+// summarize returns a one-line summary of a backup. fromEtcd means that it was converted from an etcd snapshot.
+func summarize(end api.Trailer, fromEtcd bool) string {
 	content := english.Plural(int(end.Items), "key", "")
-	if end.Tokens > 0 {
+	switch {
+	case end.Tokens > 0 && fromEtcd:
+		content += " and " + english.Plural(int(end.Tokens), "user or role", "users and roles")
+	case end.Tokens > 0:
 		content += " and " + english.Plural(int(end.Tokens), "token", "")
 	}
 	return fmt.Sprintf("%s at revision %d\n", content, end.Revision)
@@ -317,17 +320,13 @@ func (f *sourceFlags) find(c *cobra.Command, name string) (*backup.Source, error
 
 func verifyCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "verify FILE|DIR [-- etcd flags]",
-		Short: "check a backup or an etcd snapshot, or whether Pontoon can replace a running etcd",
-		Long:  verifyHelp,
-		Example: "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -\n" +
-			"  pontoon verify snapshot.db -- --config-file /etc/etcd/etcd.yml",
-		Args: func(c *cobra.Command, args []string) error {
-			if isDryRun(c) {
-				return nil
-			}
-			return oneArg(c, args)
-		},
+		Use:   "verify FILE|DIR",
+		Short: "check a backup or an etcd snapshot",
+		Long: `Check that a backup or an etcd snapshot is complete and can be restored. No cluster is needed.
+
+To check whether Pontoon can replace a running etcd, use pontoon etcd check.`,
+		Example:               "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -",
+		Args:                  oneArg,
 		DisableFlagsInUseLine: true,
 	}
 	x := newCall(c)
@@ -335,9 +334,6 @@ func verifyCommand() *cobra.Command {
 	secretFile := c.Flags().String("secret-file", "",
 		"check the signatures of scheduled backups with the cluster secret in this `file` (variable: PONTOON_SECRET_FILE)")
 	c.RunE = runE(func(c *cobra.Command) error {
-		if isDryRun(c) {
-			return dryRunSwap(x)
-		}
 		if err := fromEnvironment(c, "secret-file"); err != nil {
 			return err
 		}
@@ -349,7 +345,7 @@ func verifyCommand() *cobra.Command {
 			return err
 		}
 		defer s.Close()
-		return x.print(s.End, "complete: "+summarize(s.End))
+		return x.print(s.End, "complete: "+summarize(s.End, s.FromEtcd))
 	})
 	return c
 }

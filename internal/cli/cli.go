@@ -35,7 +35,9 @@ import (
 // --json and the flags for the connection may precede the command.
 func Command(args []string) []string {
 	switch {
-	case len(args) == 0, args[0] == "etcd": // it runs a member
+	case len(args) == 0:
+		return nil
+	case args[0] == "etcd" && !isEtcdSubcommand(args[1:]): // it runs a member
 		return nil
 	case args[0] == "-version" || args[0] == "--version":
 		return []string{"version"}
@@ -53,6 +55,12 @@ func Command(args []string) []string {
 		return nil // the server reports what is wrong
 	}
 	return commandFirst(args, len(args)-before.NArg())
+}
+
+// isEtcdSubcommand reports whether the arguments of pontoon etcd start with one of its subcommands.
+func isEtcdSubcommand(args []string) bool {
+	isFirst := func(c *cobra.Command) bool { return c.Name() == args[0] }
+	return len(args) > 0 && slices.ContainsFunc(etcdCommand().Commands(), isFirst)
 }
 
 // commandFirst returns args with the command, which is at index i, moved to the front.
@@ -181,11 +189,11 @@ func Args(commandLine []string) []string {
 	return commandLine[1:]
 }
 
-// etcdCommand provides the help and the version for pontoon etcd. Package config parses its flags.
+// etcdCommand provides the help, the version and the subcommands of pontoon etcd. Package config parses a member's flags.
 func etcdCommand() *cobra.Command {
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   "etcd [etcd flags]",
-		Short: "run a member with etcd's flags",
+		Short: "run a member with etcd's flags; check a swap from etcd, or export the data to go back",
 		Long: `Run a member with etcd's flags, ETCD_* variables or --config-file. A binary named etcd does the same.
 
 The member opens only the ports that these settings specify. It logs the settings that it ignores, and does not
@@ -193,7 +201,7 @@ start if it cannot honor one that affects security or data. Use PONTOON_* variab
 such as PONTOON_BACKUP_DIR, or PONTOON_LISTEN_CLIENT for the console and the whole HTTP API.
 
 If the data directory is from etcd 3.5 to 3.7 or from etcdutl snapshot restore, the member continues with its data,
-once a majority of the members run Pontoon. Do a dry run with pontoon verify first, while etcd is still running. See
+once a majority of the members run Pontoon. Run pontoon etcd check first, while etcd is still running. See
 docs/move-from-etcd.md for the steps and how to go back.
 
 Commands such as pontoon status, history, undo and backup work at the member's client URL, with the
@@ -207,6 +215,8 @@ flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user.
 			return err
 		}),
 	}
+	c.AddCommand(etcdCheckCommand(), etcdExportCommand())
+	return c
 }
 
 func versionCommand(version string) *cobra.Command {

@@ -211,6 +211,7 @@ var (
 		"?force=true", "--force",
 		"allow_anonymous=true", "--allow-anonymous",
 		"?timeout=", "--timeout",
+		`"grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`, "--write '' --cluster --tokens",
 		"send the whole backup again", "run the same command again",
 	)
 	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|PUT|=|")[^;]*`)

@@ -9,18 +9,31 @@ import (
 	"pontoon/internal/cli/dryrun"
 )
 
-const verifyHelp = `Check that a backup or an etcd snapshot is complete and can be restored. No cluster is needed.
+func etcdCheckCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "check SNAPSHOT [-- etcd flags]",
+		Short: "check whether Pontoon can replace the etcd member on this machine",
+		Long: `Do a dry run of the swap: check whether Pontoon can replace the etcd member on this machine.
 
-If the snapshot's name is followed by --, the command instead does a dry run of the swap: it checks whether Pontoon
-can replace the etcd member on this machine. Put etcd's flags after the --; ETCD_* variables and --config-file work
-too. Run the command on each member's machine, as the user that runs etcd.
+SNAPSHOT is a file from etcdctl snapshot save. Put etcd's flags after the --; ETCD_* variables and
+--config-file work too. Run the command on each member's machine, as the user that runs etcd.
 
 Leave etcd running on all members: the dry run connects to their peer URLs, and fails if it cannot reach a voter.
 It opens no ports, creates no files, and stops reading if the data needs more than half of the free memory.
-The exit code is 0 only if the swap can go ahead.`
-
-// isDryRun reports whether the arguments of pontoon verify are a file, "--", and any number of etcd's flags.
-func isDryRun(c *cobra.Command) bool { return c.ArgsLenAtDash() == 1 }
+The exit code is 0 only if the swap can go ahead.`,
+		Example: "  pontoon etcd check snapshot.db -- --config-file /etc/etcd/etcd.yml",
+		Args: func(c *cobra.Command, args []string) error {
+			if dash := c.ArgsLenAtDash(); dash >= 0 {
+				args = args[:dash]
+			}
+			return oneArg(c, args)
+		},
+		DisableFlagsInUseLine: true,
+	}
+	x := newCall(c)
+	c.RunE = runE(func(*cobra.Command) error { return dryRunSwap(x) })
+	return c
+}
 
 // dryRunSwap prints the report of a dry run, and returns an error unless the swap can go ahead.
 func dryRunSwap(x *call) error {

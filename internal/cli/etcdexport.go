@@ -22,11 +22,42 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
+func etcdExportCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "export --data-dir DIR [--id N] (FILE | --dry-run)",
+		Short: "export a stopped member's data, to go back to etcd",
+		Long: `Export a stopped member's data to a new FILE for etcdutl snapshot restore. Nothing in DIR is changed.
+
+Even the leader's log may be missing acknowledged writes. So stop all members, run this command with
+--dry-run on a majority of the voters, and export from the member with the newest log: the one with the
+highest last term or, if the terms are equal, the highest last index.
+
+See "Go back to etcd" in docs/move-from-etcd.md for all steps.`,
+		Example: "  pontoon etcd export --data-dir /var/lib/etcd --dry-run\n" +
+			"  pontoon etcd export --data-dir /var/lib/etcd pontoon.db",
+		DisableFlagsInUseLine: true,
+	}
+	f := addStoppedFlags(c)
+	c.Args = func(c *cobra.Command, args []string) error {
+		if f.dryRun && len(args) == 0 {
+			return nil
+		}
+		return oneArg(c, args)
+	}
+	c.RunE = runE(func(c *cobra.Command) error {
+		if f.dryRun {
+			return f.explain(printLogEnd(c, f.dir, f.id))
+		}
+		return f.explain(exportForEtcd(c, f.dir, f.id, c.Flags().Arg(0)))
+	})
+	return c
+}
+
 // exportForEtcd writes the data of a stopped member to a new file in etcd's snapshot format. It applies the entire log,
 // because the member may have stopped before learning that an entry was committed.
 func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 	if name == "" || name == "-" {
-		return errors.New("--etcd-snapshot requires the name of a file")
+		return errors.New("cannot export to standard output; give the name of a file")
 	}
 	if err := checkAbsent(name); err != nil { // fail before the export, which can take minutes
 		return err
@@ -48,7 +79,7 @@ func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 	}
 
 	_, err = fmt.Fprintf(c.OutOrStdout(), "%s\nWrote %s at revision %d to %s. The data directory was not changed.\n%s",
-		describeLog(m), english.Plural(m.State.Len(), "key", ""), m.State.Revision(), name,
+		describeLog(c, m), english.Plural(m.State.Len(), "key", ""), m.State.Revision(), name,
 		etcdRestoreAdvice(name, m.LostData || file.LacksLastChanges()))
 	for _, warning := range etcdAuthWarnings(m.State) {
 		c.PrintErrln("warning:", warning)

@@ -84,7 +84,7 @@ func removeCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:   "remove MEMBER",
 		Short: "remove a member permanently",
-		Long: `Remove a member permanently, and print its ID and peer URL. Without --force, the command refuses to remove a
+		Long: `Remove a member permanently, and print which one it was. Without --force, the command refuses to remove a
 healthy member while another one is down, or a voter without which the others would have no quorum.
 
 ` + memberHelp,
@@ -163,7 +163,8 @@ func (c *call) listMembers() error {
 	if err != nil {
 		return err
 	}
-	rows := []string{"ID\tROLE\tPEERS\tCLIENTS"}
+	header, identify := idColumns(members)
+	rows := []string{header + "\tROLE\tPEERS\tCLIENTS"}
 	if slices.ContainsFunc(members, func(m api.Member) bool { return etcdID(m) != "" }) {
 		rows[0] += "\tETCD ID"
 	}
@@ -171,7 +172,7 @@ func (c *call) listMembers() error {
 		if m.Leader {
 			m.Role = api.RoleLeader
 		}
-		row := fmt.Sprintf("%d\t%s\t%s\t%s", m.ID, m.Role, strings.Join(m.PeerURLs, ","), m.ClientURL)
+		row := fmt.Sprintf("%s\t%s\t%s\t%s", identify(m), m.Role, strings.Join(m.PeerURLs, ","), m.ClientURL)
 		if id := etcdID(m); id != "" {
 			row += "\t" + id
 		}
@@ -189,8 +190,9 @@ func etcdID(m api.Member) string {
 	return strconv.FormatUint(m.ID, 16)
 }
 
-const memberHelp = `MEMBER is an ID or an address: a peer URL or client URL, its HOST:PORT, or a host with only one member.
-Prefer the address, because a member that has lost its data gets a new ID, which differs from its --id.
+const memberHelp = `MEMBER is an ID, a name from etcd's settings, or an address: a peer URL or client URL, its HOST:PORT,
+or a host with only one member. Prefer the name or the address, because a member that has lost its data
+gets a new ID, which differs from its --id.
 IDs are decimal; the long IDs of a former etcd cluster can also be hexadecimal, as etcdctl shows them.`
 
 // findMember returns the member that name identifies (see memberHelp), and the list of all members.
@@ -210,8 +212,12 @@ func (c *call) findMember(name string) (api.Member, []api.Member, error) {
 	return api.Member{}, nil, e
 }
 
-// hasName reports whether name is the ID or an address of m. The scheme does not matter, as in the member table.
+// hasName reports whether name is the ID, the given name or an address of m. The scheme does not matter, as in the member
+// table.
 func hasName(m api.Member, name string) bool {
+	if name != "" && name == givenName(m.ID, m.Name) {
+		return true
+	}
 	if id := etcdID(m); id != "" && strings.EqualFold(name, id) {
 		return true
 	}
@@ -229,11 +235,15 @@ func hasName(m api.Member, name string) bool {
 	})
 }
 
-// describe returns the IDs and peer URLs of members, for messages.
+// describe returns the names, IDs and peer URLs of members, for messages.
 func describe(members ...api.Member) string {
 	var all []string
 	for _, m := range members {
-		all = append(all, fmt.Sprintf("member %d (%s)", m.ID, m.PeerURLs[0]))
+		text := fmt.Sprintf("member %d (%s)", m.ID, m.PeerURLs[0])
+		if name := givenName(m.ID, m.Name); name != "" {
+			text = fmt.Sprintf("member %s (ID %d, %s)", name, m.ID, m.PeerURLs[0])
+		}
+		all = append(all, text)
 	}
 	return strings.Join(all, ", ")
 }
@@ -291,6 +301,21 @@ func leaderCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/leader", nil, &l); err != nil {
 			return err
 		}
-		return c.print(l, fmt.Sprintln(l.ID, l.ClientURL))
+		return c.printLeader(l)
 	})
+}
+
+// printLeader prints the leader's ID, its client URL and, if it has one, its name.
+func (c *call) printLeader(l api.Leader) error {
+	members, err := c.Members(c.Context())
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprint(l.ID, " ", l.ClientURL)
+	for _, m := range members {
+		if name := givenName(m.ID, m.Name); m.ID == l.ID && name != "" {
+			text += " " + name
+		}
+	}
+	return c.print(l, text+"\n")
 }

@@ -221,7 +221,12 @@ func (c *call) confirm(yes bool) error {
 	if !c.canAsk() {
 		return errors.New("nothing was changed: standard input is not a terminal; add --yes to apply this plan")
 	}
-	answer := strings.ToLower(c.ask("Apply this plan? [y/N]"))
+	return c.agree("Apply this plan?")
+}
+
+// agree asks a question, and returns an error unless the answer is yes.
+func (c *call) agree(question string) error {
+	answer := strings.ToLower(c.ask(question + " [y/N]"))
 	if answer != "y" && answer != "yes" {
 		return &exitError{1, "not confirmed; nothing was changed"}
 	}

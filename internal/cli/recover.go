@@ -1,9 +1,9 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,22 +13,22 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/logging"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/storage"
 )
 
 func recoverCommand() *cobra.Command {
-	var dir, snapshot string
-	var id uint64
-	var dryRun bool
 	c := &cobra.Command{
-		Use:   "recover --data-dir DIR [--id N] [--dry-run | --etcd-snapshot FILE]",
-		Short: "force a new cluster from one member after losing the majority, or export its data for etcd",
+		Use:   "recover --data-dir DIR [--id N] [--dry-run | --yes]",
+		Short: "force a new cluster from one member after losing the majority",
 		Long: `Force a new cluster from one member after losing the majority.
 
 The member whose data is in DIR becomes the only member of a new cluster. It must be stopped. It keeps
 its entire log or, if that is damaged, the part before the damage. Data that only the other members had
 is lost, and they cannot rejoin. The history is discarded, so earlier changes can no longer be undone.
+On a terminal, the command asks for confirmation.
 
 If several members are left, recover the one with the newest log: stop all of them, and run this
 command with --dry-run for each. Choose the highest last term, even if its last index is lower.
@@ -37,44 +37,62 @@ Only if the terms are equal, choose the highest last index.
 Run this command as root or as the user of the server. Then start the member as before. To get the
 other members back, start them without their old data and with --replace.
 
-With --etcd-snapshot, the command instead exports the member's data for etcdutl snapshot restore, and
-changes nothing in DIR. Even the leader's log may be missing acknowledged writes, so stop all members,
-compare the logs of a majority of the voters, and export from the member with the newest log.
-See "Go back to etcd" in docs/move-from-etcd.md.`,
-		Example: "  pontoon recover --data-dir /var/lib/pontoon\n" +
-			"  pontoon recover --data-dir /var/lib/etcd --etcd-snapshot pontoon.db",
+To go back to etcd instead, use pontoon etcd export.`,
+		Example:               "  pontoon recover --data-dir /var/lib/pontoon",
 		Args:                  cobra.NoArgs,
 		DisableFlagsInUseLine: true,
 	}
-	c.Flags().StringVar(&dir, "data-dir", "", "data `directory` of the member")
-	c.Flags().Uint64Var(&id, "id", 0, "`id` of the member, to make sure that it is the right one")
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "only print where the member's log ends")
-	c.Flags().StringVar(&snapshot, "etcd-snapshot", "",
-		"only export the member's data to a new `file` in etcd's format")
-	c.MarkFlagsMutuallyExclusive("dry-run", "etcd-snapshot")
-	_ = c.MarkFlagRequired("data-dir") // it fails only if there is no such flag
-	c.RunE = runE(func(c *cobra.Command) (err error) {
-		switch {
-		case dryRun:
-			err = printLogEnd(c, dir, id)
-		case c.Flags().Changed("etcd-snapshot"): // an empty name must not force a new cluster
-			err = exportForEtcd(c, dir, id, snapshot)
-		default:
-			err = forceNewCluster(c, config.LocateData(dir), id)
+	f := addStoppedFlags(c)
+	yes := addYesFlag(c)
+	c.RunE = runE(func(c *cobra.Command) error {
+		if f.dryRun {
+			return f.explain(printLogEnd(c, f.dir, f.id))
 		}
-		return explainRecoverError(err, dir)
+		// Scripts and Kubernetes jobs cannot answer. Nor can a user who does not see the question.
+		if !*yes && logging.Terminal(os.Stdin) && logging.Terminal(os.Stderr) {
+			if err := confirmRecovery(c, f.dir); err != nil {
+				return err
+			}
+		}
+		return f.explain(forceNewCluster(c, config.LocateData(f.dir), f.id))
 	})
 	return c
 }
 
-// explainRecoverError adapts an error that is worded for a starting member. err may be nil.
-func explainRecoverError(err error, dir string) error {
+func confirmRecovery(c *cobra.Command, dir string) error {
+	c.PrintErrf(`This makes the member in %s the only member of a new cluster:
+  - Writes that reached only the other members are lost, even if they were acknowledged.
+  - The other members cannot rejoin with their data.
+  - The history is discarded, so earlier changes can no longer be undone.
+If you can bring a majority back, do that instead. If several members are left, first compare their logs with --dry-run.
+`, dir)
+	return (&call{Command: c}).agree("Force a new cluster?")
+}
+
+// stoppedFlags are the flags of the commands that read the data of a stopped member.
+type stoppedFlags struct {
+	dir    string
+	id     uint64
+	dryRun bool
+}
+
+func addStoppedFlags(c *cobra.Command) *stoppedFlags {
+	f := &stoppedFlags{}
+	c.Flags().StringVar(&f.dir, "data-dir", "", "data `directory` of the member")
+	c.Flags().Uint64Var(&f.id, "id", 0, "`id` of the member, to make sure that it is the right one")
+	c.Flags().BoolVar(&f.dryRun, "dry-run", false, "only print where the member's log ends")
+	_ = c.MarkFlagRequired("data-dir") // it fails only if there is no such flag
+	return f
+}
+
+// explain adapts an error that is worded for a starting member. err may be nil.
+func (f *stoppedFlags) explain(err error) error {
 	if err == nil {
 		return nil
 	}
 	text := strings.ReplaceAll(err.Error(), storage.ErrRefused.Error()+": ", "")
 	if errors.Is(err, storage.ErrDamaged) {
-		text += "; without --backup-dir, the member keeps its backups in " + defaultBackupDir(dir)
+		text += "; without --backup-dir, the member keeps its backups in " + defaultBackupDir(f.dir)
 	}
 	return errors.New(text)
 }
@@ -97,14 +115,14 @@ func forceNewCluster(c *cobra.Command, dir string, id uint64) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(c.OutOrStdout(), `Member %d is now the only member of the new cluster %016x.
+	_, err = fmt.Fprintf(c.OutOrStdout(), `Member %s is now the only member of the new cluster %016x.
 Its commit index was %d and its log ends at %d. Entries in between are now committed,
 even if no client received a reply; later writes may be lost.
 Start it as before. Start the others without their old data, with --replace, and with this member in --cluster.
 pontoon undo cannot reach earlier changes; to get keys from an earlier backup, use pontoon restore DIR --prefix P.
 Without --backup-dir, the member keeps its backups in %s.
 The old files are in %s; delete them when you are sure that nothing is missing.
-`, a.ID, a.Table.ClusterID, a.Committed, a.Last, defaultBackupDir(dir), filepath.Join(dir, "replaced"))
+`, nameIn(a.Table, a.ID), a.Table.ClusterID, a.Committed, a.Last, defaultBackupDir(dir), filepath.Join(dir, "replaced"))
 	return err
 }
 
@@ -113,19 +131,20 @@ func printLogEnd(c *cobra.Command, dir string, id uint64) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(c.OutOrStdout(), describeLog(m)+"Nothing was changed.")
+	_, err = fmt.Fprintln(c.OutOrStdout(), describeLog(c, m)+"Nothing was changed.")
 	return err
 }
 
 // describeLog says where a member's log ends, and how to find a log that contains all acknowledged writes.
-func describeLog(m *join.StoppedMember) string {
+func describeLog(c *cobra.Command, m *join.StoppedMember) string {
 	var voters []string
 	for _, voter := range m.Members.Members {
 		if !voter.Learner {
-			voters = append(voters, cmp.Or(voter.Name, fmt.Sprint(voter.ID)))
+			voters = append(voters, displayName(voter.ID, voter.Name))
 		}
 	}
-	text := fmt.Sprintf("Member %d: last term %d, last index %d.\n", m.Meta.MemberID, m.LastTerm(), m.Last())
+	name := nameIn(m.Members, m.Meta.MemberID)
+	text := fmt.Sprintf("Member %s: last term %d, last index %d.\n", name, m.LastTerm(), m.Last())
 	text += fmt.Sprintf("Voters of cluster %016x: %s.\n", m.Meta.ClusterID, strings.Join(voters, ", "))
 
 	switch {
@@ -138,7 +157,13 @@ func describeLog(m *join.StoppedMember) string {
 		return text
 	}
 	return text + fmt.Sprintf(`Even the leader's log may be missing acknowledged writes. To avoid losing any,
-stop all members and run pontoon recover --dry-run on a majority of these voters (at least %d of %d).
+stop all members and run %s --dry-run on a majority of these voters (at least %d of %d).
 Use the newest log: the one with the highest last term or, if the terms are equal, the highest last index.
-`, len(voters)/2+1, len(voters))
+`, c.CommandPath(), len(voters)/2+1, len(voters))
+}
+
+// nameIn returns the displayName of a member, which need not be in the table.
+func nameIn(table *membership.Table, id uint64) string {
+	m, _ := table.Get(id)
+	return displayName(id, m.Name)
 }

@@ -111,12 +111,12 @@ func (m *memberFiles) tree() (lines []string) {
 	return lines
 }
 
-// run stops the member and runs pontoon recover, which must not change the directory.
-func (m *memberFiles) run(flag string, wantCode int, want ...string) (output string) {
+// run stops the member and runs pontoon etcd export, which must not change the directory.
+func (m *memberFiles) run(arg string, wantCode int, want ...string) (output string) {
 	m.Helper()
 	m.must(m.disk.Close())
 	before := m.tree()
-	code, stdout, stderr := runCommand(m.T, "recover", "--data-dir", m.dir, flag)
+	code, stdout, stderr := runCommand(m.T, "etcd", "export", "--data-dir", m.dir, arg)
 	output = stdout + stderr
 	if code != wantCode || slices.ContainsFunc(want, func(s string) bool { return !strings.Contains(output, s) }) {
 		m.Fatalf("exit code %d, want %d and %q:\n%s", code, wantCode, want, output)
@@ -138,25 +138,25 @@ func TestEtcdExportAppliesWholeLog(t *testing.T) {
 	m.remove(3)
 	m.propose(4, kv.Command{Op: kv.OpPut, Key: "from a removed member"})
 
-	want := []string{"last term 2, last index 6", ": 1, 2, 4.", "at least 2 of 3", "stop all members"}
+	want := []string{"last term 2, last index 6", ": 1, 2, 4.", "at least 2 of 3", "run pontoon etcd export --dry-run"}
 	m.run("--dry-run", 0, want...)
-	m.run("--etcd-snapshot="+m.export, 0, append(want, "2 keys at revision 3", "If you could not compare")...)
+	m.run(m.export, 0, append(want, "2 keys at revision 3", "If you could not compare")...)
 	s, err := etcdsnap.Read(m.export, etcdsnap.Limits{})
 	m.must(err)
 	if e, _ := s.Get("second"); e.ModRevision != 3 || s.Len() != 2 {
 		t.Errorf("%d keys, including %+v", s.Len(), e)
 	}
-	m.run("--etcd-snapshot="+m.export, 1, "already exists")
-	m.run("--etcd-snapshot=", 1, "name of a file")
-	m.run("--etcd-snapshot=-", 1, "name of a file")
+	m.run(m.export, 1, "already exists")
+	m.run("", 1, "name of a file")
+	m.run("-", 1, "name of a file")
 }
 
 func TestEtcdExportPrintsNewClusterToken(t *testing.T) {
 	m := newMemberFiles(t, 3, kv.NewClusterState())
 	token := regexp.MustCompile(`--initial-cluster-token \S+`)
-	first := token.FindString(m.run("--etcd-snapshot="+m.export, 0))
+	first := token.FindString(m.run(m.export, 0))
 	m.must(os.Remove(m.export))
-	second := token.FindString(m.run("--etcd-snapshot="+m.export, 0))
+	second := token.FindString(m.run(m.export, 0))
 	if first == second {
 		t.Errorf("two exports printed %q and %q, want different cluster tokens", first, second)
 	}
@@ -186,7 +186,7 @@ func TestEtcdExportAfterCrash(t *testing.T) {
 	if output := m.run("--dry-run", 0, "last index 2"); strings.Contains(output, "lost data") {
 		t.Error(output)
 	}
-	m.run("--etcd-snapshot="+m.export, 0, "1 key at revision 2")
+	m.run(m.export, 0, "1 key at revision 2")
 }
 
 func TestEtcdExportAdvice(t *testing.T) {
@@ -219,7 +219,7 @@ func TestEtcdExportAdvice(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			m := newMemberFiles(t, 3, kv.NewClusterState())
 			tt.prepare(m)
-			m.run("--etcd-snapshot="+m.export, tt.code, tt.want)
+			m.run(m.export, tt.code, tt.want)
 		})
 	}
 	newMemberFiles(t, 3, nil).run("--dry-run", 1, "has not received any data")

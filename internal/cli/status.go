@@ -79,6 +79,7 @@ func (c *call) surveyMembers() (survey, error) {
 	s.findSmallDisks()
 	s.compareFlags()
 	s.findDataLimit()
+	s.rewordAdvice()
 	return s, nil
 }
 
@@ -175,7 +176,7 @@ func (s survey) text(now time.Time) string {
 
 	for _, m := range s {
 		for _, advice := range m.advice {
-			fmt.Fprintf(&b, "Advice:  member %d: %s\n", m.ID, advice)
+			fmt.Fprintf(&b, "Advice:  member %s: %s\n", s.name(m.ID), advice)
 		}
 	}
 	for _, advice := range s.advice() {
@@ -190,17 +191,18 @@ func (s survey) table() string {
 		committed = max(committed, status.CommittedIndex)
 	}
 
-	rows := []string{"ID\tROLE\tADDRESS\tLAG\tKEYS\tVERSION\tSYNC\tPROBLEMS"}
+	header, identify := idColumns(s.members())
+	rows := []string{header + "\tROLE\tADDRESS\tLAG\tKEYS\tVERSION\tSYNC\tPROBLEMS"}
 	for _, m := range s {
 		if !m.up() {
-			rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t-\t-\t-\t-\t%v", m.ID, m.Role, m.PeerURLs[0], m.failure))
+			rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t-\t-\t-\t-\t%v", identify(m.Member), m.Role, m.PeerURLs[0], m.failure))
 			continue
 		}
 		status := m.status
 		lag := committed - min(committed, status.AppliedIndex)
 		problems := cmp.Or(strings.Join(status.Problems, "; "), "-")
-		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%d\t%d\t%s\t%.1fms\t%s",
-			m.ID, status.Role, m.PeerURLs[0], lag, status.Keys, status.Version, 1000*status.SyncSeconds, problems))
+		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%d\t%d\t%s\t%.1fms\t%s",
+			identify(m.Member), status.Role, m.PeerURLs[0], lag, status.Keys, status.Version, 1000*status.SyncSeconds, problems))
 	}
 	return table(rows)
 }

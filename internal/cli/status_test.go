@@ -264,7 +264,7 @@ func TestStatusAdvice(t *testing.T) {
 	const want = "Advice:  member 3: --heartbeat is 2s, but 1s on member 1: set the same value\n" +
 		"Advice:  member 4: the volume is too small for the data and --disk-reserve, so writes may stop: enlarge it\n" +
 		"Advice:  member 4: backups were deleted or skipped for lack of disk space: " +
-		"free some space, or set --backup-dir to another disk\n" +
+		"free some space, or set PONTOON_BACKUP_DIR to another disk\n" +
 		"Advice:  the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes\n" +
 		"Advice:  the members run different versions (v, w): finish the upgrade\n" +
 		"Advice:  4 voters tolerate no more failures than 3: add or remove one\n"

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -22,6 +21,23 @@ type memberState struct {
 }
 
 func (m memberState) up() bool { return m.failure == nil }
+
+func (s survey) members() (all []api.Member) {
+	for _, m := range s {
+		all = append(all, m.Member)
+	}
+	return all
+}
+
+// name returns the displayName of a member.
+func (s survey) name(id uint64) string {
+	for _, m := range s {
+		if m.ID == id {
+			return displayName(id, m.Name)
+		}
+	}
+	return displayName(id, "")
+}
 
 type verdict string
 
@@ -50,12 +66,12 @@ func (s survey) reason() string {
 		return outage
 	}
 
-	text := fmt.Sprintf("%s; member %d is the leader", countUp(len(s.statuses()), len(s), "member"), s.leader().ID)
-	switch ids := s.withProblems(); {
-	case len(ids) == 1:
-		text += "; member " + ids[0] + " has a problem"
-	case len(ids) > 1:
-		text += "; members " + strings.Join(ids, ", ") + " have problems"
+	text := fmt.Sprintf("%s; member %s is the leader", countUp(len(s.statuses()), len(s), "member"), s.name(s.leader().ID))
+	switch names := s.withProblems(); {
+	case len(names) == 1:
+		text += "; member " + names[0] + " has a problem"
+	case len(names) > 1:
+		text += "; members " + strings.Join(names, ", ") + " have problems"
 	}
 	return text
 }
@@ -91,7 +107,7 @@ func (s survey) outage() string {
 	case leader.ID == 0, following < quorum:
 		return "no leader has a majority; check the network between the members"
 	case leader.CommitStalled:
-		return fmt.Sprintf("member %d is the leader, but cannot commit writes; check the disks and the network", leader.ID)
+		return "member " + s.name(leader.ID) + " is the leader, but cannot commit writes; check the disks and the network"
 	case serving == 0:
 		return "no member is serving clients"
 	}
@@ -140,14 +156,14 @@ func (s survey) voters() (n int) {
 	return n
 }
 
-// withProblems returns the IDs of the members that report problems.
-func (s survey) withProblems() (ids []string) {
+// withProblems returns the names of the members that report problems.
+func (s survey) withProblems() (names []string) {
 	for _, status := range s.statuses() {
 		if len(status.Problems) > 0 {
-			ids = append(ids, strconv.FormatUint(status.ID, 10))
+			names = append(names, s.name(status.ID))
 		}
 	}
-	return ids
+	return names
 }
 
 // historyStart returns the time since which every change can be undone. The history is replicated, so the member that

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -71,4 +72,25 @@ func TestConsoleLongIDs(t *testing.T) {
 	choose(id(4))
 	b.click("#ask button", "Remove")
 	waitForRows(id(1), id(2), id(3))
+}
+
+// A member with etcd's settings is shown with its name, and its row keeps the ID.
+func TestConsoleNames(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	address := pontoontest.FreeAddress(t)
+	clientURL := "http://" + pontoontest.FreeAddress(t)
+	peerURL := "http://" + pontoontest.FreeAddress(t)
+	member := harness.Launch(t, t.TempDir(), []string{"PONTOON_LISTEN_CLIENT=" + address}, "etcd", "--name=etcd-a",
+		"--listen-client-urls="+clientURL, "--advertise-client-urls="+clientURL,
+		"--listen-peer-urls="+peerURL, "--initial-advertise-peer-urls="+peerURL, "--initial-cluster=etcd-a="+peerURL)
+	member.URL = "http://" + address
+	member.WaitReady()
+
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#cluster")
+	b.waitForText("#source", "Live from member etcd-a")
+	b.waitForText("#members th b", "etcd-a")
+	b.waitForText("#members th small", fmt.Sprint("ID ", member.Status().ID))
+	b.checkLegible()
 }

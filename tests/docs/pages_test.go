@@ -216,12 +216,12 @@ func TestReadmeNames(t *testing.T) {
 	for _, page := range []string{"guarantees", "helm", "operations", "runbook", "systemd", "tutorial"} {
 		text += harness.ReadFile(t, "../../docs/"+page+".md")
 	}
-	flags := harness.FlagsOf(t)
+	flags := harness.FlagsOf(t, "flags")
 	known := slices.Collect(maps.Keys(flags))
 	const flagName = `--([a-z][a-z-]*)`
 	for _, command := range []string{
 		"backup", "bench", "demo", "history", "ls", "members add", "members remove", "put", "recover", "restore", "verify",
-		"watch", "token create", "connection",
+		"undo", "watch", "token create", "etcd check", "connection",
 	} {
 		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
 		known = append(known, harness.Submatches(flagName, help)...)

@@ -81,6 +81,35 @@ func TestProcessTerminalCloses(t *testing.T) {
 	p.WantExit(0)
 }
 
+// On a terminal, recover changes nothing without the operator's consent.
+func TestRecoverAsksOnTerminal(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 1)
+	s.Procs[1].Stop()
+	for _, row := range []struct {
+		flagsAndRedirections, answer string
+		wantRecovery                 bool
+	}{
+		{`<"$2" 2>"$2"`, "n", false},
+		{`<"$2" 2>"$2"`, "y", true},
+		{`--yes <"$2" 2>"$2"`, "n", true},
+		{`<"$2"`, "n", true}, // nobody would see the question
+		{`2>"$2"`, "n", true},
+	} {
+		keyboard, device := newTerminal(t)
+		_, err := fmt.Fprintln(keyboard, row.answer)
+		harness.Must(t, err)
+		script := `exec "$0" recover --data-dir "$1" ` + row.flagsAndRedirections
+		p := harness.Run(t, harness.Command(s.Dir, nil, "/bin/sh", "-c", script, s.Binary, s.DataDir(1), device))
+		code := p.Wait()
+		recovered := strings.Contains(p.Stdout(), "is now the only member")
+		if recovered != row.wantRecovery || (code == 0) != row.wantRecovery {
+			t.Errorf("recover %s, answer %s: exit code %d, recovered: %v; want recovered: %v",
+				row.flagsAndRedirections, row.answer, code, recovered, row.wantRecovery)
+		}
+	}
+}
+
 // newTerminal opens a pseudo-terminal. It returns the side for typing, and the path of the side that programs use.
 func newTerminal(t *testing.T) (keyboard *os.File, device string) {
 	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)

@@ -120,7 +120,7 @@ func TestProcessBadStarts(t *testing.T) {
 		for i := range 20 {
 			s.Procs[1].Put(fmt.Sprintf("key-%d", i), strings.Repeat("value of ", 100))
 		}
-		holder := fmt.Sprintf("process %d (member 1)", s.Procs[1].PID())
+		holder := fmt.Sprintf("in use by process %d", s.Procs[1].PID())
 		second := harness.Launch(t, s.Dir, nil, "--cluster", s.Peer(2), "--port", port, "--data-dir", s.DataDir(1))
 		second.WantFailure(1, holder)
 		s.Procs[1].Get("key-7", strings.Repeat("value of ", 100)) // the first process is not affected
@@ -885,16 +885,14 @@ func TestProcessFlags(t *testing.T) {
 		})
 	}
 
-	flags := harness.FlagsOf(t)
-	for _, args := range [][]string{{"--help"}, {"-h"}, {"help", "flags"}} {
-		help := harness.Launch(t, t.TempDir(), nil, args...)
+	for _, arg := range []string{"--help", "-h", "help"} {
+		help := harness.Launch(t, t.TempDir(), nil, arg)
 		if code := help.Wait(); code != 0 || help.Stderr() != "" {
-			t.Errorf("%v: exit code %d, stderr %q", args, code, help.Stderr())
+			t.Errorf("%s: exit code %d, stderr %q", arg, code, help.Stderr())
 		}
-		for name := range flags {
-			if !strings.Contains(help.Stdout(), " --"+name+" ") {
-				t.Errorf("%v does not list --%s", args, name)
-			}
+		got := harness.Submatches(`(?m)^ {6}--([a-z-]+)`, help.Stdout())
+		if want := []string{"id", "cluster", "port", "join"}; !slices.Equal(got, want) {
+			t.Errorf("%s lists the flags %q, want %q", arg, got, want)
 		}
 	}
 	v := harness.Launch(t, t.TempDir(), nil, "version")

@@ -15,6 +15,13 @@ func (g generator) writeManPages(path []string, summary string) error {
 	if err != nil {
 		return err
 	}
+	if len(path) == 0 { // the main help has only the basic flags
+		flags, err := g.pontoon("help", "flags")
+		if err != nil {
+			return err
+		}
+		help += "\n" + flags
+	}
 	name := strings.Join(append([]string{"pontoon"}, path...), "-")
 	page, commands := manPage(name, summary, help)
 	var b bytes.Buffer

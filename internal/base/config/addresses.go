@@ -231,7 +231,7 @@ func (c *Config) checkAdvertised() error {
 func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membership.Member {
 	m := membership.Member{
 		ID:       c.ID,
-		Name:     cmp.Or(c.Name, fmt.Sprint("pontoon-", c.ID)),
+		Name:     cmp.Or(c.Name, membership.GeneratedName(c.ID)),
 		Level:    c.Level,
 		EtcdURLs: c.AdvertiseEtcd,
 	}

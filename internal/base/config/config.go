@@ -161,7 +161,9 @@ const usageText = `Pontoon: a replicated key-value store that you can use with c
 
 Usage:
   pontoon [flags]      run a member
-%s
+
+The basic flags of a member, as in raftexample:
+%s%s
 Start a member, then use it:
   pontoon
   curl -X PUT -d hello http://127.0.0.1:9121/my-key
@@ -178,7 +180,7 @@ Three members that share a secret (same --cluster, different --id):
 To add a fourth, add it to the cluster, then start it with --join; pontoon members add prints the command.
   pontoon members add https://10.0.0.4:12379 --secret-file cluster.secret --endpoints https://10.0.0.1:9121
 
-"pontoon help flags" lists the flags of a member, and "pontoon help COMMAND" explains a command.
+"pontoon help flags" lists all flags of a member, and "pontoon help COMMAND" explains a command.
 "pontoon help connection" lists the flags with which commands connect to a cluster.
 Write durations as 500ms, 1h30m or 30d, and sizes as 4096, 512KiB or 1GiB. Lists have a header only on a terminal.
 Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
@@ -201,7 +203,15 @@ var ErrUsage = errors.New("usage")
 var ErrHelp = pflag.ErrHelp
 
 // Help returns an overview of the whole program. commands is the list of commands.
-func Help(commands string) string { return fmt.Sprintf(usageText, commands) }
+func Help(commands string) string {
+	all := new(Default()).flagSet()
+	basic := pflag.NewFlagSet("", pflag.ContinueOnError)
+	basic.SortFlags = false
+	for _, name := range []string{"id", "cluster", "port", "join"} {
+		basic.AddFlag(all.Lookup(name))
+	}
+	return fmt.Sprintf(usageText, basic.FlagUsagesWrapped(100), commands)
+}
 
 // FlagsHelp returns the help for the flags of a member.
 func FlagsHelp() string { return flagsText + new(Default()).flagSet().FlagUsagesWrapped(100) }

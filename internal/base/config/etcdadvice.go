@@ -84,7 +84,15 @@ var commandOrFlag = regexp.MustCompile(
 // Reword returns message with the flags and commands that work for this member. Rewording it again has no effect. The
 // message may be an encoded log line, so no replacement may contain characters that JSON escapes.
 func (b Behavior) Reword(message string) string {
-	if !b.rewordsAdvice || !strings.Contains(message, "--") {
+	if !b.rewordsAdvice {
+		return message
+	}
+	return RewordForEtcd(message)
+}
+
+// RewordForEtcd is Behavior.Reword for a member that runs with etcd's settings.
+func RewordForEtcd(message string) string {
+	if !strings.Contains(message, "--") {
 		return message
 	}
 	for _, wording := range etcdWordings {

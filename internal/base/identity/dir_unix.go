@@ -67,8 +67,7 @@ func checkOwner(name string, info fs.FileInfo, created func() *syscall.Stat_t) e
 	case info.IsDir() && info.Mode()&0o002 != 0 && created().Mode&0o002 == 0:
 		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod 700 %[2]s", config.ErrUsage, name)
 	case owner != 0 && int(owner) != self && owner != created().Uid:
-		return fmt.Errorf("%w: %s belongs to user %d, who could change the data; start this member as that user, "+
-			"or run chown -R %d %[2]s", config.ErrUsage, name, owner, self)
+		return fmt.Errorf("%w: %w", config.ErrUsage, &OwnerError{Path: name, Owner: int(owner)})
 	}
 	return nil
 }

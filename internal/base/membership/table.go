@@ -62,6 +62,9 @@ type Member struct {
 	Replaces []uint64 `json:"replaces,omitempty"`
 }
 
+// GeneratedName returns the Name of a member that has not been given one with etcd's settings.
+func GeneratedName(id uint64) string { return fmt.Sprint("pontoon-", id) }
+
 // Op is the kind of a TableChange.
 type Op string
 

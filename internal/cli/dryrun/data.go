@@ -74,8 +74,8 @@ func (r *run) read(limit int64) (*kv.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	add(&r.Data, "revision: %d, keys: %d, leases: %d, users and roles: %d",
-		data.Revision(), data.Len(), data.Leases(), len(data.Tokens()))
+	add(&r.Data, "revision: %d, keys: %d, leases: %d, users: %d, roles: %d",
+		data.Revision(), data.Len(), data.Leases(), len(data.Tokens()), len(data.Roles()))
 	add(&r.Data, "reading took %.1f s; during the swap, writes will pause for longer than that, "+
 		"because the members also copy, store and send the data", time.Since(start).Seconds())
 	return data, nil

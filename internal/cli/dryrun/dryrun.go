@@ -137,12 +137,23 @@ func (r *run) checkDirectory() bool {
 		add(&r.Problems, "%s contains no data from etcd; run this command on the member's machine, "+
 			"with all of etcd's flags and variables", path)
 	default:
-		if !r.check(errors.Join(identity.InspectDataDir(path), r.dir.CheckWritable())) {
-			add(&r.Problems, "before you change ownership or permissions, check that etcd runs as user %d; "+
-				"if it does not, repeat this command as etcd's user instead", os.Geteuid())
-		}
+		r.checkPermissions(errors.Join(identity.InspectDataDir(path), r.dir.CheckWritable()))
 	}
 	return pending
+}
+
+// checkPermissions records why this user may not use the data directory, unless err is nil. The dry run has then probably
+// been started as the wrong user, so it never advises changing the owner of a running etcd's files.
+func (r *run) checkPermissions(err error) {
+	if other, is := errors.AsType[*identity.OwnerError](err); is {
+		add(&r.Problems, "%s belongs to user %d; repeat this command as that user, and check that etcd runs as that user too",
+			other.Path, other.Owner)
+		return
+	}
+	if !r.check(err) {
+		add(&r.Problems, "before you change ownership or permissions, check that etcd runs as user %d; "+
+			"if it does not, repeat this command as etcd's user instead", os.Geteuid())
+	}
 }
 
 // checkEnvironment checks the open-file limit and the files named in the settings. It returns the member's identity

@@ -18,12 +18,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"go.etcd.io/bbolt"
 
+	"pontoon/internal/base/identity"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 )
@@ -150,6 +152,17 @@ func TestPeers(t *testing.T) {
 	}
 }
 
+// An operator who has forgotten to change the user must not be told to take over the files of a running etcd.
+func TestAnotherOwner(t *testing.T) {
+	err := fmt.Errorf("usage: %w", &identity.OwnerError{Path: "data", Owner: 998})
+	var r run
+	r.checkPermissions(err)
+	want := []string{"data belongs to user 998; repeat this command as that user, and check that etcd runs as that user too"}
+	if !slices.Equal(r.Problems, want) {
+		t.Errorf("the problems are %q, want %q", r.Problems, want)
+	}
+}
+
 func TestRun(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("TMPDIR", ".")
@@ -164,7 +177,7 @@ func TestRun(t *testing.T) {
 		verdict                   Verdict
 		want                      string // a regular expression
 	}{
-		{verdict: GoAhead, want: "keys: 1.*needed: 2 MiB.*available: 410 MiB.*limit: 1024 MiB.*needed: 197 MiB"},
+		{verdict: GoAhead, want: "keys: 1.*users: 0, roles: 0.*needed: 2 MiB.*available: 410 MiB.*limit: 1024 MiB.*needed: 197 MiB"},
 		{variable: "ETCD_MAX_WALS=1", verdict: GoAhead, want: "--max-wals: one snapshot"},
 		{variable: "PONTOON_AUDIT_LOG=audit", verdict: GoAhead},
 		{variable: "PONTOON_BACKUP_DIR=no/backups", verdict: GoAhead, want: "backups would fail"},

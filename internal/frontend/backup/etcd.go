@@ -35,6 +35,7 @@ func (o Opener) fromEtcd(ctx context.Context, name string, f *os.File) (*Source,
 	if err != nil {
 		return nil, err
 	}
+	s.FromEtcd = true
 	s.NoChecksum = !snapshot.HasChecksum
 	return s, nil
 }

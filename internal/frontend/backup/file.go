@@ -205,6 +205,8 @@ type Source struct {
 	End  api.Trailer
 	// Backup describes a scheduled backup that was chosen from a directory. Otherwise it is zero.
 	Backup api.Backup
+	// FromEtcd is set if the backup was converted from an etcd snapshot. Its tokens are then users and roles.
+	FromEtcd bool
 	// NoChecksum is set for a copy of etcd's database. It may lack the latest changes, and damage may go unnoticed.
 	NoChecksum bool
 	// NotAuthenticated says why a scheduled backup was opened without a valid signature. Otherwise it is nil.

@@ -158,7 +158,7 @@ func (s *Store) recordLockHolder() error {
 	if err := s.lock.Truncate(0); err != nil {
 		return err
 	}
-	holder := fmt.Sprintf("process %d (member %d)\n", os.Getpid(), s.id)
+	holder := fmt.Sprintf("process %d\n", os.Getpid())
 	_, err := s.lock.WriteAt([]byte(holder), 0)
 	return err
 }

@@ -97,7 +97,7 @@ func TestLockNamesItsHolder(t *testing.T) {
 	synctest.Test(t, func(*testing.T) { // Open waits for the other process to shut down
 		_, err = Open(dir, 2, quietLog)
 	})
-	holder := fmt.Sprintf("%s is in use by process %d (member 1)", dir, os.Getpid())
+	holder := fmt.Sprintf("%s is in use by process %d", dir, os.Getpid())
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), holder) {
 		t.Fatalf("a second process: %v", err)
 	}

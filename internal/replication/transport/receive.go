@@ -174,7 +174,7 @@ func (t *Transport) stopFormerMember(ctx context.Context, id uint64, url string)
 	}
 
 	if !t.Node.IsIDRemoved(id) { // only a swap keeps the former cluster's other members
-		t.Log.Error("a member is still running etcd and was told to exit; "+
+		t.Log.Warn("a member is still running etcd and was told to exit; "+
 			"keep its data, and replace its binary with Pontoon",
 			zap.Uint64("peer", id), zap.String("url", url))
 	}

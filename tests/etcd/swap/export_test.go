@@ -95,7 +95,7 @@ func (m *member) exportTo(members ...*member) {
 	c := m.cluster
 	c.Helper()
 	file := filepath.Join(c.TempDir(), "pontoon.db")
-	out := c.run(pontoontest.Binary(c.T), "recover", "--data-dir", m.dir, "--etcd-snapshot", file)
+	out := c.run(pontoontest.Binary(c.T), "etcd", "export", "--data-dir", m.dir, file)
 	commands := harness.Submatches(`etcdutl (snapshot restore .*)`, strings.ReplaceAll(out, "\\\n", ""))
 	if len(commands) != 1 {
 		c.Fatalf("the export printed %d restore commands, want 1:\n%s", len(commands), out)
@@ -125,7 +125,7 @@ func (m *member) exportTo(members ...*member) {
 func (m *member) dryRunPosition() (position []int) {
 	c := m.cluster
 	c.Helper()
-	out := c.run(pontoontest.Binary(c.T), "recover", "--data-dir", m.dir, "--dry-run")
+	out := c.run(pontoontest.Binary(c.T), "etcd", "export", "--data-dir", m.dir, "--dry-run")
 	for _, digits := range harness.Submatches(`last (?:term|index) (\d+)`, out) {
 		n, err := strconv.Atoi(digits)
 		harness.Must(c, err)

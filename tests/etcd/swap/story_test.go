@@ -4,11 +4,13 @@ import (
 	"context"
 	"flag"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/apps"
+	"pontoon/tests/internal/harness"
 )
 
 var leaderFlag = flag.Int("leader", 2, "`position` of etcd's leader in TestWholeStory's swap order, from 1 to 3")
@@ -44,7 +46,7 @@ type story struct {
 
 func (s *story) dryRun() {
 	for _, m := range s.members {
-		s.run(pontoontest.Binary(s.T), append([]string{"verify", m.saveSnapshot(), "--"}, m.args()...)...)
+		s.run(pontoontest.Binary(s.T), append([]string{"etcd", "check", m.saveSnapshot(), "--"}, m.args()...)...)
 	}
 	s.checkClients("the dry run")
 }
@@ -67,6 +69,11 @@ func (s *story) swap() {
 	s.takeBreak("the last swap") // long enough for a lease to expire if Pontoon does not renew it
 	if n := s.apps.CompactedWatches(); n > 0 {
 		s.Fatalf("%d cache watches ended with a compaction error", n)
+	}
+	for _, m := range s.members {
+		if errors := harness.Submatches(`(.*"level":"error".*)`, m.Stderr()); len(errors) > 0 {
+			s.Errorf("%s has logged these errors during a correct swap, want none:\n%s", m.name, strings.Join(errors, "\n"))
+		}
 	}
 }
 

@@ -116,10 +116,10 @@ func TryFiveTimes(t *testing.T, what string, try func() bool) {
 	t.Errorf("%s: failed in all of five attempts", what)
 }
 
-// FlagsOf returns the flags of a command and their defaults, from its help text.
-func FlagsOf(t *testing.T, command ...string) map[string]string {
+// FlagsOf returns the flags and their defaults in the help for a command or a topic.
+func FlagsOf(t *testing.T, topic string) map[string]string {
 	t.Helper()
-	help := Launch(t, t.TempDir(), nil, append(command, "--help")...)
+	help := Launch(t, t.TempDir(), nil, "help", topic)
 	if code := help.Wait(); code != 0 || help.Stderr() != "" {
 		t.Errorf("%s: exit code %d, %q", help.Name, code, help.Stderr())
 	}

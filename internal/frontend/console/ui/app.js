@@ -4,7 +4,17 @@ import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js
 import {begin, follow, onListKey, pace, redraw, search, unfollow, valuePane} from './keys.js';
 import {changedShown, closeEditor, create, drawValue, edit, show, showAgain, shown, summary, updateExpiry} from './value.js';
 import {isReadOnly, learnRights} from './rights.js';
-import {addresses, learnClients, members, observe, otherMembers, summarise, switchMember, verdict} from './members.js';
+import {
+  addresses,
+  learnClients,
+  memberName,
+  members,
+  observe,
+  otherMembers,
+  summarise,
+  switchMember,
+  verdict,
+} from './members.js';
 import {changesPerSecond, sample} from './charts.js';
 import {watchElection} from './election.js';
 import {drawCluster, drawMark} from './cluster.js';
@@ -35,7 +45,7 @@ function drawHeader() {
     $('source'),
     quiet > 3
       ? `No response for ${duration(quiet)}`
-      : `${old ? 'May be outdated, ' : 'Live '}from member ${home.id}, ` +
+      : `${old ? 'May be outdated, ' : 'Live '}from member ${memberName(home.id)}, ` +
           `revision ${number(home.status.revision)}${readOnly ? ', read only' : ''}`,
   );
   $('source').className = quiet > 3 || old ? 'trouble' : '';
@@ -55,7 +65,7 @@ home.onRefusal = error => home.say(`Rejected: ${error.message}.`, 'trouble');
 
 function drawNotice(now, silent) {
   const isMessage = Date.now() < message.until,
-    unavailable = home.unavailable && `Member ${home.id} is unavailable: ${home.unavailable}. `;
+    unavailable = home.unavailable && `Member ${memberName(home.id)} is unavailable: ${home.unavailable}. `;
   const text = isMessage
     ? message.text
     : silent
@@ -71,13 +81,14 @@ function drawNotice(now, silent) {
 }
 
 const silence = () =>
-  `Member ${home.id} is not responding. This page shows the last known data and keeps trying to reconnect. `;
+  `Member ${memberName(home.id)} is not responding. ` +
+  'This page shows the last known data and keeps trying to reconnect. ';
 
 function consoles() {
   // links to the consoles of the other members, those that are up first
   return otherMembers().flatMap(([id, url], i) => [
     i ? ' or ' : 'Try ',
-    el('a', {href: `${url}/${location.hash}`}, `member ${id}`),
+    el('a', {href: `${url}/${location.hash}`}, `member ${memberName(id)}`),
   ]);
 }
 
@@ -194,7 +205,7 @@ async function leave(reason, probe) {
   unfollow(); // the watch resumes on the new member, even if the old one keeps its connection open
   interruptLongRead();
   if (!shown.edit) drawValue(); // it contains the member's address
-  if (home.id !== id) home.say(`Member ${id} ${reason}. This page now uses member ${home.id}.`);
+  if (home.id !== id) home.say(`Member ${memberName(id)} ${reason}. This page now uses member ${memberName(home.id)}.`);
 }
 
 async function step() {

@@ -2,7 +2,7 @@
 // majority.
 
 import {$, call, el, get, home, inWords, plural} from './lib.js';
-import {addresses, isUp, members, summarise} from './members.js';
+import {addresses, isUp, memberName, members, summarise} from './members.js';
 import {ask, copyButton, field} from './dialog.js';
 import {download} from './folder.js';
 import {mayWrite, rights, seesAll} from './rights.js';
@@ -104,7 +104,7 @@ const send = (method, path, body) => call(path, {method, body: body && JSON.stri
 async function askMember(question, text, action, choice) {
   const impossible = 'Not possible now: too few voters are up. Start the members that are down first.';
   if (!choice.length) return ask(question, [el('p', {}, impossible)]);
-  const names = choice.map(({id}) => el('option', {value: id}, `Member ${id}, ${addresses.get(id)}`));
+  const names = choice.map(({id}) => el('option', {value: id}, `Member ${memberName(id)}, ${addresses.get(id)}`));
   const select = el('select', {id: 'which', required: true}, el('option', {value: ''}, 'Select a member'), ...names);
   return (await ask(question, [el('p', {}, text), field('Member', select)], action)) && select.value;
 }

@@ -1,7 +1,7 @@
 // Three charts of the last two minutes with the same time axis, which show how a change of the leader affects writes.
 
 import {$, call, duration, el, home, number} from './lib.js';
-import {summarise} from './members.js';
+import {memberName, summarise} from './members.js';
 
 const samples = []; // {at, writes, p99, leader, term}
 const kept = 120000; // how long samples are kept, in milliseconds
@@ -65,13 +65,13 @@ export function drawStrips() {
   const strip = (name, value, picture, where = '') =>
     el('div', {className: 'strip'}, el('p', {}, name, el('b', {}, value, el('small', {}, where))), picture);
   $('strips').replaceChildren(
-    strip('Leader', last.leader ? `member ${last.leader}` : 'none', tape(x)),
+    strip('Leader', last.leader ? `member ${memberName(last.leader)}` : 'none', tape(x)),
     strip('Writes per second', last.writes === null ? '–' : number(last.writes || 0), plot('writes', x)),
     strip(
       '99% of writes within',
       last.p99 ? `${last.p99.toFixed(1)} ms` : '–',
       plot('p99', x, ' ms'),
-      ` at member ${home.id}`,
+      ` at member ${memberName(home.id)}`,
     ),
     el('p', {className: 'axis'}, el('span', {}, `${duration(span / 1000)} ago`), el('span', {}, 'now')),
   );
@@ -85,7 +85,7 @@ function tape(x) {
     const part = el(
       'span',
       {className: first.leader ? '' : 'none'},
-      el('span', {}, first.leader ? `member ${first.leader}, term ${first.term}` : ''),
+      el('span', {}, first.leader ? `member ${memberName(first.leader)}, term ${first.term}` : ''),
     );
     part.style.left = `${x(first.at)}%`;
     part.style.width = `${x(samples[i + 1]?.at || Date.now()) - x(first.at)}%`;

@@ -1,7 +1,7 @@
 // The cluster view: its state, the effect of one more failure, and the members with their logs on a common scale.
 
 import {$, duration, el, home, isLongID, number, setText, size} from './lib.js';
-import {addresses, clients, isUp, members, summarise, verdict, views} from './members.js';
+import {addresses, clients, isUp, memberName, members, names, summarise, verdict, views} from './members.js';
 import {drawStrips} from './charts.js';
 import {drawElection} from './election.js';
 import {drawHealth} from './health.js';
@@ -59,11 +59,7 @@ function newRow(id) {
   const row = el(
     'tr',
     {},
-    el(
-      'th',
-      {scope: 'row', className: isLongID(id) ? 'long-id' : ''},
-      el('div', {}, el('b', {}, id), el('span', {}, el('span'), el('small'))),
-    ),
+    el('th', {scope: 'row'}, el('div', {}, el('b'), el('span', {}, el('span'), el('small')))),
     el('td', {className: 'log'}),
     ...Array.from({length: 5}, () => el('td')),
   );
@@ -83,8 +79,11 @@ function drawMember({id, role}, leader, length, log) {
   else if (id === leader) state = 'leader';
   else if (state === 'leader') state = 'was leader';
   row.className = !isUp(id) ? 'silent' : state === 'leader' ? 'leader' : '';
+  row.cells[0].className = names.has(id) || isLongID(id) ? 'long-id' : '';
+  setText(row.querySelector('th b'), memberName(id));
   setText(does, isUp(id) && status.term ? `${state}, term ${status.term}` : state);
-  setText(where, addresses.get(id) || '');
+  const address = addresses.get(id) || '';
+  setText(where, names.has(id) ? `${address}, ID ${id}` : address);
   where.title = `Peer address. Client URL: ${clients.get(id) || 'unknown'}`;
   picture.ariaLabel = length === undefined ? null : `log up to ${number(length)}`;
   picture.replaceChildren(length === undefined ? 'unknown' : logCells(length, log));

@@ -1,7 +1,7 @@
 // Elections. The status of a member includes its last vote, so elections between two polls are shown, too.
 
 import {$, byID, duration, el, home, isLongID, setText} from './lib.js';
-import {isUp, summarise, views} from './members.js';
+import {isUp, memberName, summarise, views} from './members.js';
 
 // The last election: {since, until, former, first, leader, term, ballots, lines}.
 // until is 0 while there is no leader.
@@ -36,8 +36,8 @@ function count({id, term, vote}) {
   election.ballots.get(term).set(id, vote);
   tell(
     vote === id
-      ? `Member ${id} becomes a candidate in term ${term} and votes for itself`
-      : `Member ${id} votes for member ${vote} in term ${term}`,
+      ? `Member ${memberName(id)} becomes a candidate in term ${term} and votes for itself`
+      : `Member ${memberName(id)} votes for member ${memberName(vote)} in term ${term}`,
   );
 }
 
@@ -65,11 +65,11 @@ export function drawElection() {
     ? [...ballots].sort(([a], [b]) => a - b).map(([term, given]) => ballot(term, given, now))
     : [el('p', {className: 'quiet'}, nobody)];
   const fallen = isUp(former)
-    ? `Member ${former} is no longer the leader`
-    : `Member ${former}, the leader, stopped responding`;
+    ? `Member ${memberName(former)} is no longer the leader`
+    : `Member ${memberName(former)}, the leader, stopped responding`;
   const events = (former ? [fallen, ...lines] : lines).map(text => el('li', {}, text));
   if (election.since && election.until)
-    events.push(el('li', {}, `Member ${election.leader} is the leader in term ${election.term}`));
+    events.push(el('li', {}, `Member ${memberName(election.leader)} is the leader in term ${election.term}`));
   $('election').lastElementChild.replaceChildren(el('div', {}, ...votes), el('ol', {className: 'events'}, ...events));
 }
 
@@ -78,7 +78,7 @@ function headline() {
     took = `${((Date.now() - since) / 1000).toFixed(1)} s`,
     ago = until > 1 ? `, ${duration((Date.now() - until) / 1000)} ago` : '';
   if (!until) return `No leader for about ${took}`;
-  return `The last election: member ${leader} became the leader in term ${term}${ago}`;
+  return `The last election: member ${memberName(leader)} became the leader in term ${term}${ago}`;
 }
 
 // mark returns the text in the box for a member's vote.
@@ -92,11 +92,12 @@ function ballot(term, votes, {voters, quorum}) {
     const won = given.length >= quorum || (term === election.term && candidate === election.leader);
     const boxes = voters.map((_, i) => el('span', {className: given[i] ? 'full' : ''}, mark(given[i] || '')));
     boxes.splice(quorum, 0, el('i'));
+    const ariaLabel = `votes of ${given.map(memberName).join(', ')}`;
     return el(
       'p',
       {},
-      el('span', {}, `Member ${candidate}`),
-      el('span', {className: 'boxes', role: 'img', ariaLabel: `votes of ${given.join(', ')}`}, ...boxes),
+      el('span', {}, `Member ${memberName(candidate)}`),
+      el('span', {className: 'boxes', role: 'img', ariaLabel}, ...boxes),
       el(
         'span',
         {className: 'quiet'},

@@ -2,7 +2,7 @@
 // internal/cli/survey.go.
 
 import {$, duration, el, plural, setText} from './lib.js';
-import {members, views} from './members.js';
+import {memberName, members, views} from './members.js';
 import {formatTime} from './times.js';
 
 export function drawHealth() {
@@ -27,8 +27,8 @@ function latestStatus({id}) {
 
 function problemsOf(member) {
   const status = latestStatus(member);
-  if (!status) return [`Member ${member.id} is not responding: start it, or check the network`];
-  return (status.problems || []).map(problem => `Member ${member.id}: ${problem}`);
+  if (!status) return [`Member ${memberName(member.id)} is not responding: start it, or check the network`];
+  return (status.problems || []).map(problem => `Member ${memberName(member.id)}: ${problem}`);
 }
 
 // works reports whether a majority follows a leader that commits writes, and some member serves clients.

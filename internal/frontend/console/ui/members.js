@@ -5,8 +5,12 @@ import {byID, call, get, home, inWords} from './lib.js';
 export const views = new Map(); // member ID → {status, at, again}: its last status, when it arrived, and when to retry
 export const clients = new Map(); // member ID → its client URL, if known
 export const addresses = new Map(); // member ID → host and port of its peer URL, which identify it if its ID changes
+export const names = new Map(); // member ID → its name from etcd's settings, if it has one
 let settled = 0; // the last term in which this page has seen a leader
 const maxPollGap = 5000; // in milliseconds
+
+// memberName returns a member's name, or its ID if it has none. The commands do the same, in internal/cli/names.go.
+export const memberName = id => names.get(id) ?? String(id);
 
 export async function observe(closely) {
   // closely: query all members
@@ -48,7 +52,9 @@ export const otherMembers = () =>
 export async function learnClients() {
   const all = (await get('/v1/members')).members;
   clients.clear();
-  for (const {id, client_url, peer_urls} of all) {
+  for (const {id, name, client_url, peer_urls} of all) {
+    if (name && name !== `pontoon-${id}`) names.set(id, name);
+    else names.delete(id);
     clients.set(id, client_url?.replace(/\/$/, ''));
     addresses.set(id, peer_urls[0].replace(/^https?:\/\//, ''));
   }
@@ -81,7 +87,7 @@ export function verdict({voters, up, quorum, leader, spare}) {
     ];
   if (up.length < quorum)
     return [
-      `No majority: member ${home.id} reaches ${up.length > 1 ? inWords(up.length - 1) : 'none'} ` +
+      `No majority: member ${memberName(home.id)} reaches ${up.length > 1 ? inWords(up.length - 1) : 'none'} ` +
         `of the other ${inWords(voters.length - 1)}`,
       `Writes fail until ${inWords(quorum - up.length)} more ${quorum - up.length === 1 ? 'is' : 'are'} up. ` +
         'Reads fail too, unless they ask for stale data. No acknowledged write is lost.',
@@ -95,7 +101,7 @@ export function verdict({voters, up, quorum, leader, spare}) {
     ? `${voters.length === 2 ? 'Both' : `All ${inWords(up.length)}`} members are up`
     : `${up.length} of ${voters.length} members ${up.length === 1 ? 'is' : 'are'} up`;
   return [
-    `${count}; member ${leader} is the leader`,
+    `${count}; member ${memberName(leader)} is the leader`,
     spare
       ? `The cluster survives the failure of ${spare === 1 ? 'one member' : `${inWords(spare)} members`}. ` +
         'If the leader fails, writes are delayed by up to about a second.'

@@ -1,0 +1,17 @@
+package identity
+
+import (
+	"fmt"
+	"os"
+)
+
+// OwnerError means that the data directory, or a file in it, belongs to another user than that of this process.
+type OwnerError struct {
+	Path  string
+	Owner int // a user ID
+}
+
+func (e *OwnerError) Error() string {
+	return fmt.Sprintf("%s belongs to user %d, who could change the data; start this member as that user, "+
+		"or run chown -R %d %[1]s", e.Path, e.Owner, os.Geteuid())
+}
