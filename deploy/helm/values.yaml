@@ -59,7 +59,7 @@ storage: # the chart cannot change these settings after installation
   size: 10Gi
   className: "" # default: the Kubernetes cluster's default storage class
 
-resources: # enough for about 300 MB of keys and values; see "Sizing" in docs/operations.md
+resources: # enough for about 300 MB of keys and values; see "Size the machines" in docs/operations.md
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
 

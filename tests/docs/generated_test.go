@@ -27,7 +27,7 @@ func TestGeneratedFlags(t *testing.T) {
 
 func TestGeneratedEtcdSettings(t *testing.T) {
 	harness.CheckGenerated(t, "../../docs/etcd-settings.gen.md", generatedNote+"# etcd's settings\n\n"+
-		"[`pontoon etcd`](etcd.md#etcds-settings) accepts these settings of etcd 3.4 to 3.7.\n\n"+
+		"[`pontoon etcd`](etcd-reference.md#etcds-settings) accepts these settings of etcd 3.4 to 3.7.\n\n"+
 		"```\n"+config.EtcdHelp()+"```\n")
 }
 
@@ -54,7 +54,7 @@ func TestGeneratedMetrics(t *testing.T) {
 	p.Put("key", "value")
 	text := generatedNote + "# Metrics\n\n" +
 		"Members serve these metrics at `/metrics`, in addition to those of the Go runtime, the process and the peers.\n" +
-		"Some also have [etcd's names](etcd.md#monitoring).\n\n| name | type | meaning |\n|---|---|---|\n"
+		"Some also have [etcd's names](etcd-reference.md#metrics).\n\n| name | type | meaning |\n|---|---|---|\n"
 	metric := regexp.MustCompile(`(?m)^# HELP ((?:pontoon|grpc)_\S+) (.*)\n# TYPE \S+ (\S+)`)
 	for _, m := range metric.FindAllStringSubmatch(p.Want(http.StatusOK, http.MethodGet, "/metrics", "").Body, -1) {
 		text += fmt.Sprintf("| `%s` | %s | %s |\n", m[1], m[3], m[2])

@@ -19,9 +19,10 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests run the commands in docs/systemd.md and docs/runbook.md. Each machine is a network namespace with an
-// address from the pages, and a directory for its files. The operator uses the hub's namespace. Shell functions replace
-// the commands that need ssh or another user, and the tests start and stop the unit, as systemd would.
+// These tests run the commands in docs/systemd.md, docs/runbook.md and docs/backups.md. Each machine is a network
+// namespace with an address from the pages, and a directory for its files. The operator uses the hub's namespace. Shell
+// functions replace the commands that need ssh or another user, and the tests start and stop the units, as systemd
+// would.
 
 // TestRunbook follows the procedures one after another on the same data, as an operator would over the years.
 func TestRunbook(t *testing.T) {
@@ -64,9 +65,10 @@ func TestRunbook(t *testing.T) {
 	s.replace(2)
 
 	s.storeBackupsOffSite()
+	s.useBackups()
 	s.Kill(1, 2, 3)
 	s.replace(1, 2, 3)
-	s.run("pontoon restore")
+	s.follow("backups", "Restore from a backup")
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 	s.do(`etcdctl --endpoints https://10.0.0.3:2379 --cacert ca.pem --user root:$(pontoon token) get --prefix from/ ` +
 		`--print-value-only # → snapshot`)
@@ -94,11 +96,24 @@ func (s *machines) storeBackupsOffSite() {
 	s.Hub.Do(func() { bucket = harness.SpawnMinio(s.T, "10.0.0.254:9000") })
 	bucket.HTTP = s.Web
 	bucket.WaitForStatus(http.StatusOK, http.MethodGet, harness.MinioReady, "")
-	s.do(strings.Replace(s.block("age-keygen -o"), "https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8", 1))
-	s.run("PONTOON_BACKUP_RECIPIENT")
-	s.changeSettings()
+	s.follow("backups", "Change the schedule or the location")
+	steps := s.section("backups", "Store backups off-site")
+	s.do(strings.Replace(steps[0], "https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8", 1))
+	s.doWithSSH(steps[1])
 	poll.Within(s.T, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[3].Logged("backup written") })
-	s.run("pontoon verify", `--cluster "$id"`)
+	s.do(steps[2])
+	s.follow("backups", "Archive old backups")
+}
+
+// useBackups follows the sections of docs/backups.md that need a running cluster with off-site backups.
+func (s *machines) useBackups() {
+	s.follow("backups", "List the backups", "Write a backup now", "Check a backup's signature")
+	now := time.Now().UTC().Format(time.RFC3339Nano)
+	s.do("pontoon del web/greeting")
+	s.do(strings.ReplaceAll(s.section("backups", "Restore some keys")[0], "--to 3d", "--to "+now))
+	s.do("pontoon del from/etcd")
+	s.follow("backups", "Restore an etcd snapshot")
+	s.do("pontoon get from/etcd # → snapshot")
 }
 
 // A learner at another site takes over with its keys, leases and tokens, but without the writes that it has missed.
@@ -192,6 +207,32 @@ func (s *machines) run(texts ...string) {
 	}
 }
 
+// section returns the shell blocks between a heading of a page and the next heading, except those that are not run.
+func (s *machines) section(page, heading string) (texts []string) {
+	s.T.Helper()
+	_, text, found := strings.Cut(harness.ReadFile(s.T, "../../docs/"+page+".md"), "# "+heading+"\n")
+	if !found {
+		s.T.Fatalf("docs/%s.md has no heading %q", page, heading)
+	}
+	text, _, _ = strings.Cut(text, "\n##")
+	for _, b := range readmeBlocks(s.T, text) {
+		if b.notRun == "" {
+			texts = append(texts, b.text)
+		}
+	}
+	return texts
+}
+
+// follow runs the shell blocks of these sections in the operator's shell.
+func (s *machines) follow(page string, headings ...string) {
+	s.T.Helper()
+	for _, heading := range headings {
+		for _, text := range s.section(page, heading) {
+			s.doWithSSH(text)
+		}
+	}
+}
+
 // awaitHealthy repeats the commands until the last one, pontoon status, succeeds, and returns their output. On a busy
 // machine, a slow disk or an election can impair the cluster at any time.
 func (s *machines) awaitHealthy(commands string) (output string) {
@@ -235,10 +276,7 @@ func (s *machines) replace(ids ...int) {
 // changeSettings applies pontoon.env to the first three machines.
 func (s *machines) changeSettings() {
 	s.T.Helper()
-	for id := 1; id <= 3; id++ {
-		s.do(fmt.Sprintf("scp pontoon.env root@10.0.0.%d:", id))
-		s.runOn(id, strings.Replace(s.block("systemctl restart"), "restart", "stop pontoon\nsystemctl start", 1))
-	}
+	s.follow("runbook", "Change settings")
 }
 
 // newOperator starts the operator's shell, in a directory that looks like a clone of the repository.
@@ -254,7 +292,7 @@ func (s *machines) newOperator(binary string) *docShell {
 			for to; do :; done
 			while [ $# -gt 1 ]; do cp $(path "$1") "$(path "$to")"; shift; done
 		}`, source, binary))
-	sh.run(`ssh() { :; }`) // it only starts the unit
+	sh.run(`ssh() { echo "$*" >> ssh.log; }`) // see doWithSSH
 	// An operator would repeat a command that fails during an election, and a busy machine can have one at any time.
 	sh.run(`export PONTOON_TIMEOUT=1m; curl() { command curl -s --fail --retry 60 --retry-delay 1 "$@"; }`)
 	return sh
@@ -263,11 +301,10 @@ func (s *machines) newOperator(binary string) *docShell {
 // resetDisk deletes the files of a machine, except those in root's home directory.
 func (s *machines) resetDisk(id int) {
 	s.T.Helper()
-	for _, dir := range []string{"usr/local/bin", "etc/systemd/system", "var/lib", "root"} {
-		top, _, deleted := strings.Cut(dir, "/")
-		if deleted {
-			harness.Must(s.T, os.RemoveAll(s.path(id, top)))
-		}
+	for _, dir := range []string{"usr", "etc", "var"} {
+		harness.Must(s.T, os.RemoveAll(s.path(id, dir)))
+	}
+	for _, dir := range strings.Fields("usr/local/bin etc/systemd/system etc/default var/lib var/log/pontoon var/tmp root") {
 		harness.Must(s.T, os.MkdirAll(s.path(id, dir), 0o700))
 	}
 }
@@ -299,42 +336,71 @@ func (s *machines) shell(ns harness.Netns, id int, dir string) (sh *docShell) {
 	s.T.Helper()
 	ns.IP("addr add 10.0.0.%d/24 dev peers", id)
 	ns.Do(func() { sh = newDocShell(s.T, dir) })
-	sh.run(`set -e; useradd() { :; }; systemctl() { :; }`)
+	sh.run(`set -e; useradd() { :; }; chown() { :; }; systemctl() { :; }`)
 	return sh
 }
 
 // do runs commands in the operator's shell, and checks their output. If a command fails, the shell and the test end.
 func (s *machines) do(text string) {
 	s.T.Helper()
-	want := harness.Submatches(`(?m)# → (.*)$`, text)
-	if got := s.operator.run(text); want != nil && !readmeMatches(got, strings.Join(want, "\n")) {
-		s.T.Errorf("%s\nprints %q", text, got)
+	s.checkOutput(text, s.operator.run(text))
+}
+
+// checkOutput compares the output of commands with the text after their arrows, if they have any.
+func (s *machines) checkOutput(commands, got string) {
+	s.T.Helper()
+	want := harness.Submatches(`(?m)# → (.*)$`, commands)
+	if want != nil && !readmeMatches(got, strings.Join(want, "\n")) {
+		s.T.Errorf("%s\nprints %q", commands, got)
 	}
 }
 
-// runOn runs a code block of the page on a machine.
+// doWithSSH is like do, but afterward runs the commands that were passed to ssh on their machines.
+func (s *machines) doWithSSH(text string) {
+	s.T.Helper()
+	log := harness.WriteFile(s.T, s.Dir, "ssh.log", "")
+	s.do(text)
+	for line := range strings.Lines(harness.ReadFile(s.T, log)) {
+		host, command, _ := strings.Cut(line, " ")
+		id, err := strconv.Atoi(strings.TrimPrefix(host, "root@10.0.0."))
+		harness.Must(s.T, err)
+		s.runOn(id, command)
+	}
+}
+
+// unitCommand matches a line that starts or stops a unit.
+var unitCommand = regexp.MustCompile(`^systemctl (start|stop|restart) (--no-block )?(\w+)`)
+
+// runOn runs a code block of the page on a machine, and checks its output.
 func (s *machines) runOn(id int, text string) {
 	s.T.Helper()
-	commands := ""
+	var commands, output string
 	for line := range strings.Lines(s.localPaths(id, text)) {
-		start := strings.HasPrefix(line, "systemctl start ")
-		if !start && !strings.HasPrefix(line, "systemctl stop ") {
+		m := unitCommand.FindStringSubmatch(line)
+		if m == nil {
 			commands += line
 			continue
 		}
-		s.shells[id-1].run(commands)
+		output += s.shells[id-1].run(commands)
 		commands = ""
-		switch {
-		case start:
-			s.boot(id)
-			if !strings.Contains(line, "--no-block") {
-				s.WaitReady(id)
-			}
-		case s.Procs[id].Running():
+		action, noBlock, unit := m[1], m[2], m[3]
+		isRunning := s.Procs[id] != nil && s.Procs[id].Running()
+		if action != "start" && isRunning {
 			s.Procs[id].Stop()
 		}
+		if action == "stop" {
+			continue
+		}
+		if unit == "etcd" {
+			s.bootEtcd(id)
+		} else {
+			s.boot(id)
+		}
+		if noBlock == "" {
+			s.WaitReady(id)
+		}
 	}
-	s.shells[id-1].run(commands)
+	s.checkOutput(text, output+s.shells[id-1].run(commands))
 }
 
 // boot starts the unit that the page has installed, as systemd would.

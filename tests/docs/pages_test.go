@@ -213,7 +213,9 @@ var otherPrograms = regexp.MustCompile("(?m)" +
 func TestReadmeNames(t *testing.T) {
 	t.Parallel()
 	text := harness.ReadFile(t, "../../README.md")
-	for _, page := range []string{"guarantees", "helm", "operations", "runbook", "systemd", "tutorial"} {
+	for _, page := range []string{
+		"backups", "guarantees", "helm", "operations", "operations-reference", "runbook", "systemd", "tutorial",
+	} {
 		text += harness.ReadFile(t, "../../docs/"+page+".md")
 	}
 	flags := harness.FlagsOf(t, "flags")

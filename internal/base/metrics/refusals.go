@@ -34,5 +34,5 @@ func (r *Refusals) Add(limit errs.Limit) {
 	}
 	r.counts.WithLabelValues(string(limit)).Inc()
 	// The name is part of the message, because the logger samples by message.
-	r.log.Warn("limit " + string(limit) + " reached: refusing some clients; see Refused clients in docs/operations.md")
+	r.log.Warn("limit " + string(limit) + " reached: refusing some clients; see Handle refused clients in docs/operations.md")
 }

@@ -100,7 +100,7 @@ func (r *run) checkMember(ctx context.Context) {
 			"the member checks these before it locks etcd out",
 		"the other members' settings and their connections to this one; repeat this command on each machine",
 		"whether the members accept each other's certificates, if they use TLS",
-		"whether your clients depend on behavior that differs from etcd's; see docs/etcd.md")
+		"whether your clients depend on behavior that differs from etcd's; see docs/etcd-reference.md")
 	add(&r.NotChecked, "the user and resource limits of etcd's service; "+
 		"this report assumes user %d and this process's limits", os.Geteuid())
 }

@@ -1,5 +1,5 @@
 // Package etcdapi serves etcd's v3 API, over gRPC and as JSON, so that programs written for etcd work with Pontoon without
-// changes. See docs/etcd.md for what is supported.
+// changes. See docs/etcd-reference.md for what is supported.
 //
 //	serve.go    the port, which has both protocols
 //	conn.go     gRPC connections, and the memory for their calls

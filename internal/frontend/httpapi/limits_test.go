@@ -59,7 +59,7 @@ These are the limits of the [HTTP API](api.md).
 The following limits apply to each member. If a member has less than %s of memory, the %s limits drop to a
 sixteenth of that memory. [A token can use at most half](decisions/limits.md#tokens) of each limit on requests,
 connections, memory, watches, exports and imports, so that other tokens can still use the member. This restriction does
-not apply to the [root token](security.md#the-secret), for which some capacity is reserved, or to clusters without
+not apply to the [root token](security.md#enable-tls-and-authentication), for which some capacity is reserved, or to clusters without
 tokens. A single large response may exceed the memory limit if no other response needs memory.
 
 %s`
@@ -150,7 +150,7 @@ func memberLimits() []limitRow {
 		{"concurrent HTTP/2 requests on one connection", countText(conns.MaxStreams), "the client has to wait"},
 		{"memory for HTTP/2 requests, with their headers", memory, "the request is reset"},
 		{
-			"open watches and long polls; etcd's API has [its own limit](etcd.md#number-of-watches)",
+			"open watches and long polls; etcd's API has [its own limit](etcd-reference.md#number-of-watches)",
 			countText(access.MaxWatches) + "; they also [leave room](decisions/limits.md#waiters) for other requests",
 			"429",
 		},

@@ -45,7 +45,8 @@ var ErrDisk = errors.New("the disk failed")
 // ErrRefused marks a data directory that this process must not use. Its text says why.
 var ErrRefused = errors.New("refusing to start")
 
-// Store keeps one member's files. docs/operations.md lists them. Only one goroutine may write to the log.
+// Store keeps one member's files. docs/operations-reference.md lists them. Only one goroutine may write to the
+// log.
 type Store struct {
 	Dir  string
 	id   uint64

@@ -1,0 +1,231 @@
+//go:build long && linux
+
+package docs
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
+)
+
+// These tests run the commands in docs/security.md, docs/operations.md, docs/etcd.md and docs/move-from-etcd.md, on the
+// machines of machines_test.go.
+
+// TestSecurityGuide secures a cluster that starts without TLS, and then follows the other procedures.
+func TestSecurityGuide(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "openssl")
+	s := newMachines(t, 3)
+	s.run("go build", "cat > pontoon.env")
+	s.do(`PATH=$PWD:$PATH; sed -i 's/https:/http:/g; s/^PONTOON_SECRET_FILE=.*/PONTOON_INSECURE=yes/' pontoon.env`)
+	s.replace(1, 2, 3)
+
+	steps := s.section("security", "Enable TLS and authentication")
+	s.doWithSSH(steps[0])
+	s.doWithSSH(steps[1])
+	s.awaitHealthy(steps[2])
+	s.follow("security", "Give an application a token")
+	s.do("curl http://10.0.0.1:9121/web/greeting # → hello")
+	s.doWithSSH(steps[3])
+	s.do("command curl -s --cacert ca.pem https://10.0.0.1:9121/web/greeting # → Unauthenticated…")
+	s.awaitHealthy(s.section("security", "Protect the peer port")[0])
+
+	s.follow("security", "Turn on the audit log")
+	s.changeSettings()
+	s.follow("security", "Change the rights of a token", "Issue a client certificate", "Revoke compromised credentials")
+	poll.Until(t, "a line in the audit log", func() bool {
+		return strings.Contains(s.operator.run("cat 10.0.0.*/var/log/pontoon/audit.log"), "web")
+	})
+
+	for i, step := range s.section("security", "Rotate the secret") {
+		s.do(step)
+		for _, p := range s.Procs {
+			poll.Until(t, "the end of the step", func() bool { return strings.Count(p.Stderr(), "credentials have changed") > i })
+		}
+	}
+	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
+
+	s.issueCertificates("root")
+	s.runOnEach(s.section("security", "Use your own certificates")[0])
+	s.do("export PONTOON_SERVER_CA=own.pem; pontoon get web/greeting # → hello")
+	s.runOnEach(s.section("security", "Accept certificates from your authority")[0])
+	s.do("curl --cacert own.pem --cert member.pem --key member.key https://10.0.0.1:9121/web/greeting # → hello")
+}
+
+// issueCertificates creates the authority own.pem, and a certificate that is valid for the first three machines and for
+// the client web. It leaves the files with the operator, and copies them to a directory on each of these machines.
+func (s *machines) issueCertificates(dir string) {
+	s.T.Helper()
+	s.do(`certify() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 "$@"; }
+		certify -subj /CN=own -keyout own.key -out own.pem
+		certify -subj /CN=web -keyout member.key -out member.pem -CA own.pem -CAkey own.key \
+			-addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth \
+			-addext subjectAltName=IP:10.0.0.1,IP:10.0.0.2,IP:10.0.0.3`)
+	for id := 1; id <= 3; id++ {
+		s.do("install -D -m 0600 -t " + s.path(id, dir) + " own.pem member.pem member.key")
+	}
+}
+
+// runOnEach runs a code block on the first three machines in turn. The block is written for the first machine.
+func (s *machines) runOnEach(text string) {
+	s.T.Helper()
+	for id := 1; id <= 3; id++ {
+		s.runOn(id, strings.NewReplacer("etcd1", fmt.Sprint("etcd", id), "10.0.0.1", fmt.Sprint("10.0.0.", id)).Replace(text))
+	}
+}
+
+func TestOperationsGuide(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "haproxy", "etcdctl")
+	s := newMachines(t, 3)
+	s.run("go build", "cat > pontoon.env")
+	s.replace(1, 2, 3)
+	s.awaitHealthy(s.block("pontoon status"))
+	s.run("token create web")
+
+	check := s.section("operations", "Check the cluster")[0]
+	commands, _, _ := strings.Cut(check, "# →")
+	s.checkOutput(check, s.awaitHealthy(commands))
+	s.follow("operations", "Size the machines", "Handle refused clients")
+	s.follow("etcd", "Connect to a cluster that uses Pontoon's flags")
+
+	s.runOn(2, s.section("operations", "Keep the leader near your clients")[0])
+	poll.Until(t, "member 2 to become the leader", func() bool {
+		return strings.Contains(s.operator.run("pontoon leader"), "10.0.0.2")
+	})
+
+	install, start, _ := strings.Cut(s.localPaths(254, s.section("operations", "Set up a load balancer")[0]), "\nhaproxy -f ")
+	s.do(install)
+	s.startHAProxy(s.localPaths(254, harness.ReadFile(t, strings.TrimSpace(start))))
+	s.do(`curl --retry-connrefused -H "Authorization: Bearer $(cat web.token)" http://127.0.0.1:8080/web/greeting # → …hello`)
+
+	s.runOn(3, "systemctl stop pontoon\ncp -a /var/lib/pontoon image\nsystemctl start pontoon\n")
+	s.do("pontoon put after/image 1 --endpoints 10.0.0.3:9121")
+	s.runOn(3, "systemctl stop pontoon\nrm -r /var/lib/pontoon; mv image /var/lib/pontoon")
+	s.runOn(3, s.section("operations", "Recover from a damaged disk")[0])
+	s.awaitHealthy("pontoon status")
+	s.do("pontoon get after/image --endpoints 10.0.0.3:9121 # → 1")
+}
+
+// startHAProxy starts HAProxy on the operator's machine.
+func (s *machines) startHAProxy(config string) {
+	file := harness.WriteFile(s.T, s.Dir, "haproxy.cfg", config)
+	s.Hub.Do(func() { harness.Run(s.T, harness.Command(s.Dir, nil, "haproxy", "-f", file)) })
+}
+
+func TestEtcdGuide(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "haproxy", "etcdctl", "openssl")
+	s := newMachines(t, 3)
+	s.run("go build")
+	s.do("PATH=$PWD:$PATH")
+
+	steps := s.section("etcd", "Start a member with etcd's settings")
+	var sole *harness.Process
+	s.Hub.Do(func() {
+		sole = harness.Run(t, harness.Command(s.Dir, nil, pontoontest.Binary(t), strings.Fields(steps[0])[1:]...))
+	})
+	sole.WaitForLog("ready to serve client requests")
+	s.do(steps[1])
+	sole.Stop()
+
+	const endpoints = "export ETCDCTL_COMMAND_TIMEOUT=1m " +
+		"ETCDCTL_ENDPOINTS=http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379"
+	s.do(endpoints)
+	for id := 1; id <= 3; id++ {
+		s.installEtcd(id, "etcd1=http://10.0.0.1:2380,etcd2=http://10.0.0.2:2380,etcd3=http://10.0.0.3:2380")
+		s.runOn(id, endpoints+"\ninstall pontoon /usr/local/bin/")
+		s.swap(id)
+	}
+	s.WaitReady(1, 2, 3)
+	s.awaitHealthy("pontoon status --endpoints http://10.0.0.1:2379")
+	s.do("etcdctl put greeting hello")
+	s.follow("etcd", "Run Pontoon's commands at etcd's client URL", "Save and restore a snapshot", "Monitor the members")
+
+	s.startHAProxy(harness.Submatches("(?s)```haproxy\n(.*?)```", harness.ReadFile(t, "../../docs/etcd.md"))[0])
+	s.do("ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl get greeting --print-value-only # → …hello")
+
+	s.runOn(3, s.section("etcd", "Replace a member")[0])
+	s.awaitHealthy("pontoon status --endpoints http://10.0.0.1:2379")
+
+	s.issueCertificates("etc/etcd")
+	for _, step := range s.section("etcd", "Enable TLS between members") {
+		s.runOnEach(step)
+	}
+	s.do("etcdctl member list | grep -c https:// # → 3")
+
+	s.Kill(2, 3)
+	s.runOn(1, s.section("etcd", "Recover from a lost majority")[0])
+	users := s.section("etcd", "Add users and enable authentication")[0]
+	s.do(regexp.MustCompile(`user add \w+`).ReplaceAllString(users, "$0:password")) // instead of the prompt
+	s.do("etcdctl --user web:password put web/greeting hello # → …OK")
+}
+
+// TestSwapGuide swaps the only member of an etcd cluster, and goes back. tests/etcd covers larger clusters.
+func TestSwapGuide(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "etcd", "etcdctl", "etcdutl")
+	const page = "move-from-etcd"
+	s := newMachines(t, 1)
+	s.run("go build")
+	s.installEtcd(1, "etcd1=http://10.0.0.1:2380")
+	s.runOn(1, "systemctl start etcd\nexport ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 ETCDCTL_COMMAND_TIMEOUT=1m")
+	s.runOn(1, "etcdctl put before 1")
+
+	s.runOn(1, fmt.Sprintf(`sudo() { shift 2; "$@"; }; systemctl() { [ $1 != show ] || echo %d; }`, s.Procs[1].PID()))
+	s.runOn(1, s.section(page, "Do a dry run")[0])
+	s.Kill(1) // Stop would fail, because etcd does not exit with code 0
+	s.swap(1)
+	s.WaitReady(1)
+	s.runOn(1, "etcdctl put after 2")
+
+	s.runOn(1, s.section(page, "Go back to etcd")[0])
+	steps := s.section(page, "Export Pontoon's data")
+	s.runOn(1, steps[0])
+	printed := s.shells[0].run(s.localPaths(1, steps[1]))
+	s.runOn(1, "token="+harness.Submatches(`--initial-cluster-token (\S+)`, printed)[0])
+	s.runOn(1, strings.ReplaceAll(steps[2], "https://10.0.1.1", "http://10.0.0.1"))
+	s.runOn(1, s.section(page, "Start etcd again")[0])
+	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/health", "")
+	s.runOn(1, "etcdctl get --prefix '' --print-value-only # → 2\n# → 1")
+}
+
+// installEtcd writes the settings of a machine's etcd unit, and copies Pontoon to root's home directory.
+func (s *machines) installEtcd(id int, cluster string) {
+	s.T.Helper()
+	s.do(fmt.Sprintf("scp pontoon root@10.0.0.%d:", id))
+	harness.WriteFile(s.T, s.path(id, "etc/default"), "etcd", fmt.Sprintf(`ETCD_NAME=etcd%d
+ETCD_DATA_DIR=/var/lib/etcd
+ETCD_LISTEN_CLIENT_URLS=http://10.0.0.%[1]d:2379
+ETCD_ADVERTISE_CLIENT_URLS=http://10.0.0.%[1]d:2379
+ETCD_LISTEN_PEER_URLS=http://10.0.0.%[1]d:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS=http://10.0.0.%[1]d:2380
+ETCD_INITIAL_CLUSTER=%s
+`, id, cluster))
+}
+
+// swap adds the drop-in of docs/move-from-etcd.md to a machine's etcd unit, and restarts the unit.
+func (s *machines) swap(id int) {
+	s.T.Helper()
+	commands, _, _ := strings.Cut(s.block("pontoon.conf"), "journalctl")
+	s.runOn(id, commands)
+}
+
+// bootEtcd starts a machine's etcd unit, as systemd would. The unit runs etcd, unless a drop-in replaces the command.
+func (s *machines) bootEtcd(id int) {
+	s.T.Helper()
+	args := []string{"etcd"}
+	dropIn, err := os.ReadFile(s.path(id, "etc/systemd/system/etcd.service.d/pontoon.conf"))
+	if err == nil {
+		args = strings.Fields(harness.Submatches(`(?m)^ExecStart=(.+)$`, string(dropIn))[0])
+	}
+	env := strings.Fields(s.localPaths(id, harness.ReadFile(s.T, s.path(id, "etc/default/etcd"))))
+	s.Run(id, harness.Command("/", env, args[0], args[1:]...)).URL = fmt.Sprintf("http://10.0.0.%d:2379", id)
+}
