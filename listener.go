@@ -345,7 +345,7 @@ func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
 		Node:      s.node,
 		Call:      s.peerClient(),
 		CheckID:   s.members.CheckID,
-		Log:       logging.RateLimited(s.log),
+		Log:       logging.Sampled(s.log),
 	})
 	s.node.connect(s.tr)
 	s.store.Connect(s.tr.Get)

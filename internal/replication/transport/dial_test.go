@@ -107,7 +107,7 @@ func securityModes(t *testing.T) map[string][2]PeerClient {
 func connectedByName(t *testing.T, dns *testDNS, calls [2]PeerClient) (a, b *end) {
 	t.Helper()
 	a, b = dns.newEnd(t, 1, calls[0]), dns.newEnd(t, 2, calls[1])
-	core, logs := observer.New(zap.InfoLevel)
+	core, logs := observer.New(zap.DebugLevel)
 	a.Log, b.Log = zap.New(core), zap.New(core)
 	a.AddPeer(b.ID, []string{b.named()})
 	b.AddPeer(a.ID, []string{a.named()})

@@ -381,6 +381,11 @@ func TestOtherClusters(t *testing.T) {
 		all := logs.FilterMessageSnippet("fix --cluster").All()
 		return len(all) > 0 && strings.Contains(fmt.Sprint(all[0].ContextMap()), member.url)
 	})
+	for _, entry := range logs.All() {
+		if entry.Level != zap.WarnLevel || !strings.Contains(entry.Message, "fix --cluster") {
+			t.Errorf("logged %q at level %v, want only the warning with the hint", entry.Message, entry.Level)
+		}
+	}
 	err := other.Get(t.Context(), member.ID, "/raft/stream/msgapp/3", nil)
 	if err == nil || !strings.Contains(err.Error(), "is a member of cluster "+member.ClusterID.String()) {
 		t.Error(err)
