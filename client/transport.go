@@ -10,10 +10,11 @@ import (
 )
 
 // An endpoint can stand for several members: it may be a load balancer, a Kubernetes Service, or a name with several
-// addresses. Only a new connection can then reach another member, so the client must give up those that do not work.
+// addresses. Only a new connection can then reach another member, so the client must abandon connections that do not
+// work.
 
 const (
-	// pingTimeout is how long an HTTP/2 connection may be silent before it gets a ping, and again before it is closed.
+	// pingTimeout is how long an HTTP/2 connection may be silent before it is pinged, and then before it is closed.
 	// A lock with defaultTTL has 5.7 s for a renewal, which leaves time for another connection.
 	pingTimeout = 2 * time.Second
 

@@ -36,7 +36,7 @@ function closeIdleConnections(agent) {
   for (const socket of Object.values(agent.freeSockets).flat()) socket.destroy()
 }
 
-// backOff pauses for longer after each round of the members, so that an outage causes no flood of connections.
+// backOff pauses for longer after each pass over the members, to avoid a flood of connections in an outage.
 function backOff(failures) {
   const rounds = Math.floor(failures / members.length)
   return sleep(Math.min(100 + 300 * rounds, 1000) * (0.5 + Math.random() / 2))

@@ -69,7 +69,7 @@ def send(method, path, body=None, timeout=2, **headers):
 
 
 def back_off(failures):
-    """Pauses for longer after each round of the members, so that an outage causes no flood of connections."""
+    """Pauses for longer after each pass over the members, to avoid a flood of connections in an outage."""
     rounds = failures // len(MEMBERS)
     time.sleep(min(0.1 + 0.3 * rounds, 1) * random.uniform(0.5, 1))
 

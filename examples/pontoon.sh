@@ -34,7 +34,7 @@ fail() {
 # retryable STATUS: succeeds if a retry, possibly on another member, may succeed.
 retryable() { [[ $1 =~ ^(429|500|502|503|504)$ ]]; }
 
-# back_off FAILURES: pauses for longer once all members have failed, so that an outage causes no flood of connections.
+# back_off FAILURES: pauses for longer once all members have failed, to avoid a flood of connections in an outage.
 back_off() {
   if (($1 < ${#MEMBERS[@]})); then sleep 0.1; else sleep 0.7; fi
 }

@@ -58,7 +58,8 @@ func (s survey) historyAdvice() string {
 	return ""
 }
 
-// reword returns advice with the settings that a member accepts. Only a member with etcd's settings has a given name.
+// reword returns advice in terms of the settings that a member accepts. Only a member with etcd's settings has a given
+// name.
 func (s survey) reword(id uint64, advice string) string {
 	if s.name(id) == displayName(id, "") {
 		return advice

@@ -32,7 +32,7 @@ Even the leader's log may be missing acknowledged writes. So stop all members, r
 --dry-run on a majority of the voters, and export from the member with the newest log: the one with the
 highest last term or, if the terms are equal, the highest last index.
 
-See "Go back to etcd" in docs/move-from-etcd.md for all steps.`,
+See "Go back to etcd" in docs/move-from-etcd.md for the full procedure.`,
 		Example: "  pontoon etcd export --data-dir /var/lib/etcd --dry-run\n" +
 			"  pontoon etcd export --data-dir /var/lib/etcd pontoon.db",
 		DisableFlagsInUseLine: true,
@@ -57,7 +57,7 @@ See "Go back to etcd" in docs/move-from-etcd.md for all steps.`,
 // because the member may have stopped before learning that an entry was committed.
 func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 	if name == "" || name == "-" {
-		return errors.New("cannot export to standard output; give the name of a file")
+		return errors.New("cannot export to standard output; specify a file name")
 	}
 	if err := checkAbsent(name); err != nil { // fail before the export, which can take minutes
 		return err

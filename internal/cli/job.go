@@ -37,7 +37,7 @@ type job struct {
 	held  context.Context // ends when the lock is lost; nil if there is no lock
 	grace time.Duration   // the time between SIGTERM and SIGKILL after the lock is lost
 
-	forward chan os.Signal // signals for the command itself; they are dropped if it is full
+	forward chan os.Signal // signals for the command itself; dropped if the channel is full
 	exited  chan struct{}  // closed when the command itself has exited
 	err     error          // the command's result, once exited is closed
 }
@@ -60,7 +60,7 @@ func (c *call) newJob(in io.Reader, env ...string) *job {
 func (j *job) supervise() error {
 	j.forward = make(chan os.Signal, len(forwardedSignals))
 	for _, s := range forwardedSignals {
-		if !signal.Ignored(s) { // under nohup, the command must inherit that SIGHUP is ignored
+		if !signal.Ignored(s) { // under nohup, the command must also ignore SIGHUP
 			signal.Notify(j.forward, s)
 		}
 	}

@@ -147,8 +147,8 @@ func TestEtcdExportAppliesWholeLog(t *testing.T) {
 		t.Errorf("%d keys, including %+v", s.Len(), e)
 	}
 	m.run(m.export, 1, "already exists")
-	m.run("", 1, "name of a file")
-	m.run("-", 1, "name of a file")
+	m.run("", 1, "specify a file name")
+	m.run("-", 1, "specify a file name")
 }
 
 func TestEtcdExportPrintsNewClusterToken(t *testing.T) {

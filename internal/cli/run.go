@@ -96,7 +96,7 @@ etcdctl lock report exclude each other.
 The environment variable PONTOON_FENCE of the command is a fencing token that increases with each
 holder: a system that rejects lower tokens is safe from previous holders.
 
-The job is the command with its child processes. If the lock is lost, the job is terminated (SIGTERM,
+The job is the command and its child processes. If the lock is lost, the job is terminated (SIGTERM,
 then SIGKILL). A lock survives an outage of up to half its --ttl. Do not delete the key to stop a
 holder: its job keeps running beside the next holder for up to a third of the TTL.
 
@@ -107,7 +107,7 @@ when the command exits, even if child processes are still running.
 
 Limits:
   - If pontoon gets SIGKILL, child processes keep running. Except on Linux, so does the command.
-  - Except on Linux, the job is the command's process group; on a terminal or Windows, only the command.
+  - Except on Linux, the job is the command's process group; on a terminal or on Windows, only the command.
   - Processes of other users, as under sudo, may not receive signals.
   - On a terminal, SIGINT is assumed to come from Ctrl-C. With kill, use SIGTERM. Ctrl-\ may arrive twice.
   - After "helper & exec pontoon lock", new processes that the helper orphans count as part of the job.

@@ -52,7 +52,7 @@ func SignalContext(exit func(code int), more ...os.Signal) context.Context {
 		cancel(first)
 		for s := range signals {
 			if time.Since(first.At) > signalDebounce {
-				exitAfterJob(func() { exit(128 + int(s.(syscall.Signal))) }) // the convention of shells
+				exitAfterJob(func() { exit(128 + int(s.(syscall.Signal))) }) // the shell convention
 			}
 		}
 	}()

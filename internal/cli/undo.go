@@ -136,7 +136,7 @@ func (u *undoRequest) suggestBackup(p *api.Plan) error {
 	q := maps.Clone(u.query)
 	q.Set("revision", fmt.Sprint(b.Revision))
 	u.PrintErr(formatWarnings(p))
-	u.PrintErrf("The history has no delete of these keys, but the backup of %s has keys that are now missing.\n",
+	u.PrintErrf("The history shows no deletes of these keys, but the backup of %s contains keys that are now missing.\n",
 		localTime(b.Time))
 	return &exitError{2, "nothing was changed; to get a plan from that backup, run: " + u.commandForQuery(q)}
 }

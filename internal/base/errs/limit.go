@@ -41,7 +41,7 @@ var Limits = []Limit{
 // Reached returns Overloaded, with l as its cause for LimitOf.
 func (l Limit) Reached() error { return l.Wrap(Overloaded) }
 
-// Wrap returns err, with l as its cause for LimitOf. The response to the client is that of err.
+// Wrap returns err, with l as its cause for LimitOf. The client gets the same response as for err.
 func (l Limit) Wrap(err error) error { return &limitError{err, l} }
 
 type limitError struct {

@@ -5,7 +5,7 @@ import (
 	"os"
 )
 
-// OwnerError means that the data directory, or a file in it, belongs to another user than that of this process.
+// OwnerError means that the data directory, or a file in it, belongs to a user other than this process's.
 type OwnerError struct {
 	Path  string
 	Owner int // a user ID

@@ -15,7 +15,7 @@ type Refusals struct {
 	log    *zap.Logger
 }
 
-// NewRefusals registers a counter for each limit. They start at zero, so that alerts notice the first refusal.
+// NewRefusals registers a counter for each limit. The counters start at zero, so that alerts detect the first refusal.
 func NewRefusals(r prometheus.Registerer, log *zap.Logger) *Refusals {
 	counts := promauto.With(r).NewCounterVec(prometheus.CounterOpts{
 		Name: "pontoon_refusals_total",

@@ -11,11 +11,12 @@ type Voter struct {
 	MaxData int64 // the limit for the data in its memory; zero means no limit
 }
 
-// Voters are all voters of a cluster. Each of them stores the same state, so their room determines the cluster's limits.
+// Voters lists all voters in a cluster. Each of them stores the same state, so their room determines the cluster's
+// limits.
 type Voters []Voter
 
-// maxDataOnVolume returns the size up to which the data can grow while its snapshot can still be replaced. Only a new
-// snapshot frees the space of deleted keys. One that fits in half of the reserve can always be written.
+// maxDataOnVolume returns the largest data size at which the snapshot can still be replaced. Only a new
+// snapshot frees the space of deleted keys. A snapshot that fits in half of the reserve can always be written.
 func (v Voter) maxDataOnVolume(r Reserve) int64 {
 	return max(cmp.Or(v.Volume, Unlimited), int64(r)/2)
 }

@@ -142,8 +142,8 @@ func (r *run) checkDirectory() bool {
 	return pending
 }
 
-// checkPermissions records why this user may not use the data directory, unless err is nil. The dry run has then probably
-// been started as the wrong user, so it never advises changing the owner of a running etcd's files.
+// checkPermissions records why this user may not use the data directory, unless err is nil. The likely cause is that
+// the dry run was started as the wrong user, so it never advises changing the owner of a running etcd's files.
 func (r *run) checkPermissions(err error) {
 	if other, is := errors.AsType[*identity.OwnerError](err); is {
 		add(&r.Problems, "%s belongs to user %d; repeat this command as that user, and check that etcd runs as that user too",
@@ -234,7 +234,7 @@ func (r *run) checkCluster(ctx context.Context, peerID *identity.Identity) {
 // checkPeers connects to each member, including this one, at its first peer URL, which is the one that the swap uses.
 // A healthy etcd does not prove that these URLs work, because it needs connections in only one direction.
 //
-// The swap itself has no such check, because it must work with a dead minority.
+// The swap itself has no such check, because it must work while a minority of the members are down.
 func (r *run) checkPeers(ctx context.Context, members []membership.Member) {
 	if len(members) == 1 { // nobody connects to it
 		return

@@ -15,7 +15,7 @@ type contents struct {
 	// events is only appended to, and elements never change. So a History or a clone that shares
 	// the slice is not affected by later changes.
 	events      []event
-	index       *keyIndex[*event] // replaced whenever events moves, so that it keeps no old memory
+	index       *keyIndex[*event] // replaced whenever events moves, so that it does not retain the old array
 	compacted   int64             // the latest revision that was dropped
 	oldest      int64             // the revision of the latest compaction by a client of etcd's API; see History.Oldest
 	size        int64             // sum of event.size

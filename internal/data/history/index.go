@@ -12,7 +12,7 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// This file finds the changes of some keys among those of all others, for resumed watches and reads of old revisions.
+// This file finds the changes to specific keys among all other changes, for resumed watches and reads of old revisions.
 //
 // Each block, and the list of recent events, can have an index: the positions of its events, sorted by key. Writes do
 // not maintain it. Instead, readers scan the events until they have wasted about as much time on other keys as sorting
@@ -25,7 +25,7 @@ import (
 const (
 	// scansPerSort is the number of scans of a part that take about as long as indexing it.
 	scansPerSort = 4
-	// maxLookup limits the events that a lookup collects. More of them are found faster by a scan, which can stop early.
+	// maxLookup limits the events that a lookup collects. Beyond that, a scan is faster, because it can stop early.
 	maxLookup = 4096
 )
 
@@ -101,7 +101,7 @@ func scanPart[E any](p part[E], from int64, spans []record.Span, yield func(E, b
 	return wasted
 }
 
-// covering returns the index if it contains the revision, and otherwise nil. It first sorts p if that is due.
+// covering returns the index if it contains the revision, and otherwise nil. It first sorts p if a sort is due.
 func (x *keyIndex[E]) covering(p part[E], revision int64) *sortedPart[E] {
 	x.mu.Lock()
 	defer x.mu.Unlock()

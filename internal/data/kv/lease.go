@@ -18,8 +18,8 @@ const maxAdvanceKeys = 10_000
 // MinLeaseID is the lowest lease ID. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
 const MinLeaseID int64 = math.MinInt64
 
-// maxLeaseWall is the latest time, in Unix milliseconds, that lease IDs follow. It is in the year 2112. However wrong a
-// clock is, 2^52 more IDs are left that JavaScript can represent exactly.
+// maxLeaseWall is the latest time, in Unix milliseconds, that lease IDs follow. It is in the year 2112. No matter how
+// wrong a clock is, there remain 2^52 IDs that JavaScript can represent exactly.
 const maxLeaseWall = 1 << 52 / 1000
 
 // lease is a lease in the state.

@@ -28,7 +28,7 @@ type View struct {
 	items    records     // the entries at revision, if ready is set
 	span     record.Span // the keys that may be read; see Restrict
 	ready    bool
-	steps    int                          // that Prepare has applied
+	steps    int                          // the number of steps that Prepare has applied
 	rebuilt  struct{ total, largest int } // sizes of the items that Prepare has unpacked from the archive, in bytes
 }
 

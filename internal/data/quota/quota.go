@@ -221,8 +221,8 @@ func (m *Monitor) MaxState(current int64) (int64, api.Shortage) {
 	return memory, api.MemoryLow
 }
 
-// maxStateInMemory returns the size of the state that fits in the memory of every voter. However, a minority whose
-// limit the data alone exceeds cannot lower the current limit, because writes would be rejected anyway.
+// maxStateInMemory returns the size of the state that fits in the memory of every voter. However, a minority that
+// cannot hold even the data cannot lower the current limit, because writes would be rejected anyway.
 func (m *Monitor) maxStateInMemory(voters space.Voters, current int64) int64 {
 	overhead := m.overhead.Load()
 	forAll := m.Memory.MaxState(m.MaxData(), overhead)

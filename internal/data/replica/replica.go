@@ -136,7 +136,7 @@ func viewAt(st *kv.State, revision int64) (*kv.View, error) {
 // writer. A clone is not free: the writer must then copy each tree node before it changes it.
 //
 // Reading an older revision means undoing the span's later changes on a copy. This takes memory, so PastReads limits
-// the number of such reads. The next read of the same keys and revision soon after is fast.
+// the number of such reads. Reading the same keys at the same revision again soon afterward is fast.
 func (r *Replica) Read(ctx context.Context, revision int64, span record.Span, whole bool, f func(*kv.View) error) error {
 	if !whole {
 		if needsClone, err := r.readLocked(revision, span, f); !needsClone {

@@ -37,7 +37,7 @@ const shownCandidates = 5
 type Candidates struct {
 	Count int
 	Shown []api.Action // the largest and the newest ones, newest first
-	// Certain is set if there is nothing to choose: the only candidate is a single revision, and is the latest change of
+	// Certain is set if the choice is unambiguous: the only candidate is a single revision, and is the latest change of
 	// the selected keys, apart from keys with leases. Log.Before(Range) then undoes it.
 	//
 	// Being the only candidate is not enough. A row with several revisions may mix a mistake with the routine deletes of

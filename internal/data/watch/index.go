@@ -34,7 +34,7 @@ type term struct {
 	message  Message
 }
 
-// stem returns a prefix that all keys of a prefix or a span have. For a span, it is the common prefix of both bounds.
+// stem returns a prefix shared by all keys of a prefix or a span. For a span, it is the common prefix of both bounds.
 func (t *term) stem() string {
 	start, end := t.keys.Start, t.keys.End
 	if t.kind == termPrefix {

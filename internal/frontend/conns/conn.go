@@ -89,7 +89,7 @@ func TLSState(ctx context.Context) *tls.ConnectionState {
 func (c *Conn) UseHTTP2() { c.http2.Store(true) }
 
 // MayReconnect reports whether an unavailable member should ask the client for a new connection, which a load balancer
-// can send to another member. That is not the case in the connection's first second, because all members may be
+// can send to another member. It reports false during the connection's first second, because all members may be
 // unavailable, and each retry would then cost a TLS handshake. c may be nil.
 func (c *Conn) MayReconnect() bool { return c != nil && time.Since(c.accepted) >= time.Second }
 

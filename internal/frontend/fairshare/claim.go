@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// Claim is the reservation of a read, whose size is known only once it has run. If Cover fails, the read drops its
-// result, calls Wait, and runs again. So a waiting read holds no data.
+// Claim is the memory reservation for a read, whose size is known only after the read has run. If Cover fails, the read
+// drops its result, calls Wait, and runs again. So a waiting read holds no data.
 //
 // Claims leave an eighth of the budget to requests that cannot run again, such as writes and watches. The zero Claim
 // has reserved nothing. A Claim is not safe for concurrent use.
@@ -99,7 +99,7 @@ func (c *Claim) Release() {
 	}
 }
 
-// claimQueues serves waiting claims in the order of their arrival. Only the first claim in a queue tries to reserve
+// claimQueues serves waiting claims in arrival order. Only the first claim in a queue tries to reserve
 // memory, so a release does not wake thousands of goroutines.
 type claimQueues struct {
 	mu struct {

@@ -18,7 +18,7 @@ type Memory struct {
 	Results   Budget // results of etcd's API, until their responses have their own reservation
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
-	Calls     Budget // the same for gRPC, with small responses except those of reads
+	Calls     Budget // the same for gRPC, including small responses, except those to reads
 	Renewals  Budget // leases that a stream of etcd's API renews together
 	Public    Budget // gRPC calls that need no token
 

@@ -183,7 +183,7 @@ func (u *undoCall) beforeLatestChange(log *undo.Log, revision int64) (undo.Sourc
 	return func(visit func(*undo.Version) error) error { return visit(&undo.Version{Key: now.Key}) }, nil
 }
 
-// fromCandidates returns the keys before a candidate delete if there is nothing to choose. Otherwise, the plan only
+// fromCandidates returns the keys before a candidate delete if the choice is unambiguous. Otherwise, the plan only
 // lists the candidates or, if there are none, suggests a backup.
 func (u *undoCall) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, error) {
 	found, err := log.Candidates(u.Base)
@@ -226,8 +226,9 @@ func (u *undoCall) warnOfOlderChanges(h history.History) {
 		"use pontoon undo --prefix P --to TIME, with a time before the delete.", start)
 }
 
-// suggestBackup adds the newest backup from before the history that has a selected key that is now missing to the plan,
-// or returns errNoBackup. A backup does not show why the key was deleted, so the user has to choose it.
+// suggestBackup adds a backup to the plan, or returns errNoBackup. It picks the newest backup that predates the history
+// and contains a selected key that is now missing. A backup does not show why the key was deleted, so the user has to
+// choose it.
 func (u *undoCall) suggestBackup(h history.History) (undo.Source, error) {
 	isEarlier := func(b api.Backup) bool { return b.Revision < h.Compacted() }
 	isMissing := func(v *undo.Version) bool {

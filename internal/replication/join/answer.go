@@ -84,7 +84,7 @@ func serveClient(w http.ResponseWriter, r *http.Request, why string) {
 	problem := errs.Find(errs.NoCluster)
 	problem.Detail = why
 	w.Header().Set("Retry-After", "1")
-	w.Header().Set("Connection", "close") // a load balancer can send only a new connection to another member
+	w.Header().Set("Connection", "close") // a load balancer can choose another member only for a new connection
 	if strings.Contains(r.Header.Get("Accept"), "json") {
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.WriteHeader(problem.Status)

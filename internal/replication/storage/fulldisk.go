@@ -14,9 +14,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file lets a member start on a full disk. A start replaces a few small files, and the wal frees the unused part
-// of its current segment and allocates it again. The spare file provides the space for the small files, and a
-// segmentHold keeps the wal from using any of this space for its next segment.
+// This file lets a member start on a full disk. At startup, the member replaces a few small files, and the wal frees
+// the unused part of its current segment and allocates it again. The spare file provides the space for the small files,
+// and a segmentHold keeps the wal from using any of this space for its next segment.
 
 // NoRoom reports whether a write failed only because the disk or the quota is full.
 func NoRoom(err error) bool {
@@ -33,7 +33,7 @@ func AddNoRoomHint(err error) error {
 	return fmt.Errorf("%w; %s", err, noRoomHint)
 }
 
-// Open deletes the spare file, and the last step of a start writes it again.
+// Open deletes the spare file, and the last step of startup writes it again.
 const (
 	spareFile  = "spare"
 	spareBytes = 256 << 10

@@ -16,7 +16,8 @@ type benchmark struct {
 	cluster *cluster
 }
 
-// benchmark starts the tool for some members. The arguments are formatted as with fmt.Sprintf, and split at spaces.
+// benchmark starts the tool against the given members. The arguments are formatted as with fmt.Sprintf, and split at
+// spaces.
 func (c *cluster) benchmark(members []*member, format string, values ...any) benchmark {
 	c.Helper()
 	args := strings.Fields(fmt.Sprintf(format, values...))

@@ -1,4 +1,4 @@
-// Package compare measures etcd and Pontoon in turn, and prints the table of docs/performance.md. Run it with
+// Package compare measures etcd and Pontoon in turn, and prints the table for docs/performance.md. Run it with
 // make compare, on a Linux machine that is otherwise idle. The data is in $TMPDIR, whose disk determines the cost of a
 // write.
 //
@@ -17,7 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 )
 
-// store is one of the two programs.
+// store is either etcd or Pontoon.
 type store string
 
 const (

@@ -14,7 +14,7 @@ import (
 
 const mebibyte = 1 << 20
 
-// cpuSeconds returns the CPU time that the current processes of some members have used so far.
+// cpuSeconds returns the CPU time that the current processes of the given members have used so far.
 func cpuSeconds(members ...*member) (sum float64) {
 	for _, m := range members {
 		stat, err := m.proc().Stat()
@@ -36,8 +36,8 @@ func (m *member) memory() procfs.ProcStatus {
 	return status
 }
 
-// trackMemory samples the anonymous memory of some members, because Linux records only the peak of all resident memory.
-// The function that it returns ends the sampling, and returns the highest value of any member in MiB.
+// trackMemory samples the anonymous memory of the given members, because Linux records only the peak of all resident
+// memory. The function that it returns ends the sampling, and returns the highest value of any member in MiB.
 func (c *cluster) trackMemory(members ...*member) (peak func() float64) {
 	var procs []procfs.Proc
 	for _, m := range members {

@@ -53,7 +53,7 @@ func TestFleet(t *testing.T) {
 	})
 }
 
-// fleet is a number of etcd's Go clients, which have the addresses of all members. The value of each setting is its
+// fleet is a group of etcd Go clients, each with the addresses of all members. The value of each setting is its
 // version, so a watch can tell whether it has missed a change.
 type fleet struct {
 	*cluster

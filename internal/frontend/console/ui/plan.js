@@ -112,7 +112,7 @@ function describeFolders(keys, count) {
 // The keys of the map are phrases such as "under app/jobs/".
 function countByFolder(keys) {
   const parent = parentsOf(keys[0] ?? '').findLast(folder => keys.at(-1).startsWith(folder)) ?? '';
-  const inParent = parent ? `directly in ${keyText(parent)}` : 'outside of any folder';
+  const inParent = parent ? `directly in ${keyText(parent)}` : 'outside any folder';
   const counts = new Map();
   for (const key of keys) {
     const slash = key.indexOf('/', parent.length);
