@@ -28,7 +28,8 @@ func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv
 		return false
 	}
 
-	// Snapshots may use the reserve, so both of them have room for half of it. The data can be even further above the
-	// limit, for example after a move to smaller volumes, but that is no reason to reject an update that adds nothing.
+	// Snapshots may use the reserve, so the old and the new one can each grow by half of it. The data can be even further
+	// above the limit, for example after a move to smaller volumes, but that is no reason to reject an update that adds
+	// nothing.
 	return more.Bytes <= 0 || !exceeds(size-m.DiskReserve/2, m.maxOnVolumes.Load())
 }
