@@ -3,7 +3,9 @@
 package process
 
 import (
+	"crypto/rand"
 	"fmt"
+	"net/http"
 	"strconv"
 	"testing"
 
@@ -22,6 +24,7 @@ func TestUpgrade(t *testing.T) {
 	s.Binary = before
 	s.Start(1, 2, 3)
 	st := s.Procs[1].Status()
+	compressHistory(s.Procs[1])
 	l := s.Load(1, 2, 3)
 	l.AddLibraryWriters(secret)
 	move := func(binary string, flags ...string) {
@@ -65,6 +68,20 @@ func TestUpgrade(t *testing.T) {
 	s.Start(1)
 	l.CheckNoFailures("upgrades")
 	l.Verify()
+	for _, p := range s.Procs {
+		p.Get("leased", "value") // a member that has diverged would refuse
+	}
+}
+
+// compressHistory creates a lease, and writes enough versions of a key for several compressed blocks. The checksums of
+// these blocks depend on the estimates of the memory, including that for leases.
+func compressHistory(p *harness.Process) {
+	p.Want(http.StatusCreated, http.MethodPut, "/v1/kv/leased?ttl=1h", "value")
+	value := make([]byte, 256<<10)
+	for range 16 {
+		_, _ = rand.Read(value) // it cannot fail
+		p.Put("large", string(value))
+	}
 }
 
 // nextWrites is logged by a member that writes the new command.

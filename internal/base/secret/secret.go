@@ -87,7 +87,8 @@ func isQuoted(s string) bool {
 	return startsWithQuote && s[len(s)-1] == s[0]
 }
 
-// derive derives n bytes from the secret (HKDF, RFC 5869). Each purpose has its own name.
+// derive derives n bytes from the secret (HKDF, RFC 5869). Each purpose has its own name. The names are part of
+// the format: with another one, existing certificates, root tokens or backup signatures would be rejected.
 func (s Secret) derive(purpose string, n int) []byte {
 	key, err := hkdf.Key(sha256.New, []byte(s), nil, "pontoon "+purpose, n)
 	if err != nil {

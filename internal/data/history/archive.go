@@ -8,6 +8,7 @@ import (
 	"pontoon/internal/data/record"
 )
 
+// These limits decide where blocks end, so they are part of the format; see docs/decisions/levels.md.
 const (
 	// minBlock is the minimum size in bytes of a complete block's events, unless the block would then be too large.
 	minBlock = 1 << 20

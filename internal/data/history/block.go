@@ -27,6 +27,7 @@ import (
 // Members compare checksums of their blocks, and drop them by their size. So changes to the format, or to how
 // differences are computed, require a new feature level.
 
+// These sizes are part of the format; see docs/decisions/levels.md.
 const (
 	pageSize = 64 << 10         // capacity in bytes; only the last event of a page may exceed it
 	fullPage = pageSize - 2<<10 // size at which a page is complete, so that most pages do not grow beyond pageSize

@@ -8,7 +8,8 @@ import (
 	"pontoon/internal/data/codec"
 )
 
-// minMatch is the number of equal bytes that are worth an interruption of the new bytes in a patch.
+// minMatch is the number of equal bytes that are worth an interruption of the new bytes in a patch. It is part of the
+// format; see docs/decisions/levels.md.
 const minMatch = 8
 
 // appendPatch appends a patch to dst that turns old into next. It is a list of changes, each with the number of bytes
@@ -34,7 +35,7 @@ func appendPatch(dst, old, next []byte) []byte {
 
 // nextMatch returns the positions in old and next from which both are equal again. These have the same distance either
 // from the start or from the end. The larger the distance, the fewer positions it checks, so random values take little
-// time.
+// time. The positions that it checks are part of the format.
 func nextMatch(old, next []byte) (skip, add int) {
 	moved := len(old) - len(next)
 	for add = 0; add < len(next); add += 1 + add/64 {

@@ -77,6 +77,7 @@ func checkLimit(what string, bytes, most int64) error {
 
 // maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
 // block must be small compared with both limits of the history: the room within Total, and that of History.Excess.
+// The formula is part of the format; see docs/decisions/levels.md.
 func (l *Limits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block+data/16) }
 
 // room returns how many bytes the history may use in addition to the data.

@@ -10,7 +10,7 @@ import (
 
 // Revisions have approximate times, so that people can find the moment before a mistake. A time comes from the clock of
 // the member that received the write (kv.Command.Wall), and is part of the replicated state, but does not affect the
-// outcome of any command. The history records the first revision of each second.
+// outcome of any command. The history records the first revision of each second. These limits are part of the format.
 const (
 	maxMarks = 610_000 // more than the seconds in a week; beyond this, the oldest revisions lose their times
 

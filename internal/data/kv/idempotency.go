@@ -10,7 +10,7 @@ import (
 	"pontoon/internal/data/codec"
 )
 
-// Limits of what is stored for idempotency keys.
+// Limits of what is stored for idempotency keys. They affect the results of commands, so they are part of the format.
 const (
 	MaxResults        = 262_144   // number of results
 	MaxResultBytes    = 32 << 20  // size of their keys and encodings

@@ -12,14 +12,14 @@ import (
 
 // maxAdvanceKeys limits how many leases one clock advance starts, and how many keys it deletes, so that the log is not
 // blocked when many leases start or end at the same time. A lease without keys counts as one key, and so does one that
-// is extended.
+// is extended. The limit is part of the format.
 const maxAdvanceKeys = 10_000
 
 // MinLeaseID is the lowest lease ID. Assigned IDs are positive, but clients of etcd's API can choose negative ones.
 const MinLeaseID int64 = math.MinInt64
 
 // maxLeaseWall is the latest time, in Unix milliseconds, that lease IDs follow. It is in the year 2112. No matter how
-// wrong a clock is, there remain 2^52 IDs that JavaScript can represent exactly.
+// wrong a clock is, there remain 2^52 IDs that JavaScript can represent exactly. The limit is part of the format.
 const maxLeaseWall = 1 << 52 / 1000
 
 // lease is a lease in the state.

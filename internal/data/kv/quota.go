@@ -20,6 +20,7 @@ type Limits struct {
 
 // UpdateMargin is the total number of bytes by which commands that create no key may exceed Limits.Bytes or the data's
 // memory limit. Without it, Kubernetes could not free space: it enlarges an object to mark it for deletion.
+// The margin affects the results of commands, so it is part of the format.
 const UpdateMargin = 4 << 20
 
 // exceeded reports whether the usage has grown and is now above the limits. margin is added to the byte limit.

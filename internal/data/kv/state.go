@@ -364,7 +364,7 @@ func (s *State) SnapshotBytes() int64 { return s.bytes + s.History().Bytes() }
 
 // Memory estimates how many bytes of memory the process needs for entries, leases, tokens and the
 // results stored for idempotency keys. Only commands can free this memory. The estimate is the same
-// on every replica, and after a restart. It excludes the history (see History.Bytes).
+// on every replica, and after a restart. It excludes the history (see History.Bytes). The formula is part of the format.
 func (s *State) Memory() int64 {
 	entries := s.bytes + s.bytes/32 + int64(s.Len())*record.Overhead // the allocator rounds sizes up
 	leases := int64(s.leases.byID.Len()) * leaseMemory
@@ -376,6 +376,9 @@ func (s *State) Memory() int64 {
 
 // Memory overhead per item in bytes, in addition to the sizes that are counted: its share of the
 // tree nodes, which are two thirds full, and rounding by the allocator. Measured by TestMemory.
+//
+// These estimates are part of the format, so do not correct them: the history's blocks depend on State.Memory, and
+// members compare checksums of their blocks. See docs/decisions/levels.md.
 const (
 	leaseMemory     = 170
 	attachedMemory  = 45

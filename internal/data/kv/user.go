@@ -15,7 +15,7 @@ import (
 // but no secret; State.Token does not return it. Snapshots, checksums and backups therefore cover both, and
 // State.Allowed remains the only place that checks rights.
 
-// Limits on users and roles. Each user and role also counts toward MaxTokens.
+// Limits on users and roles. Each user and role also counts toward MaxTokens. The limits are part of the format.
 const (
 	MaxRoles      = 64 // per user
 	MaxRoleGrants = 512

@@ -128,7 +128,8 @@ func Pivot(key string) Record {
 }
 
 // Overhead is the memory for a current entry in bytes, in addition to Entry.Size: its share of the tree nodes, and
-// rounding by the allocator. TestMemory in package kv measures it.
+// rounding by the allocator. TestMemory in package kv measures it. As a part of kv.State.Memory, it is part of the
+// format, so do not correct it.
 const Overhead = 36
 
 // Memory returns roughly how many bytes a record occupies as a current entry.
