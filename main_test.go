@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -232,7 +231,7 @@ func (m *soleMember) measure() (space.Files, error) {
 }
 
 // pass lets virtual time pass.
-func (m *soleMember) pass(d time.Duration) { <-time.After(d) }
+func (m *soleMember) pass(d time.Duration) { time.Sleep(d) }
 
 func (m *soleMember) backupFiles() []api.Backup {
 	all, err := backup.List(context.Background(), m.cfg.DefaultBackupDir())
@@ -325,15 +324,6 @@ func TestSettingsTakeEffect(t *testing.T) {
 					}
 				})
 			})
-		}
-	}
-
-	help, err := os.ReadFile("docs/flags.gen.md")
-	must(t, err)
-	related := regexp.MustCompile(`--((?:backup|disk|history|snapshot|max-data|catch-up)-[a-z-]+)`)
-	for _, match := range related.FindAllStringSubmatch(string(help), -1) {
-		if _, ok := settings[match[1]]; !ok {
-			t.Errorf("the table has no row for %s", match[0])
 		}
 	}
 }

@@ -2,8 +2,7 @@ package api
 
 import "time"
 
-// Backup describes a scheduled backup. Revision and Keys are zero if they are unknown, because an earlier version of
-// Pontoon wrote the backup.
+// Backup describes a scheduled backup.
 type Backup struct {
 	Name     string    `json:"name"`     // the path of the file, or the s3:// URL of the object
 	Time     time.Time `json:"time"`     // when it was started, to the second, by its member's clock

@@ -126,7 +126,7 @@ func TestUploadOutlastsPingTimeout(t *testing.T) {
 	var stall sync.RWMutex
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		stall.Lock()
-		<-time.After(2*pingTimeout + time.Second/2) // long enough for a ping to fail
+		time.Sleep(2*pingTimeout + time.Second/2) // long enough for a ping to fail
 		stall.Unlock()
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			t.Errorf("could not read the upload: %v", err)

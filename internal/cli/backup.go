@@ -144,11 +144,8 @@ machine. DIR, which may be s3://BUCKET/PREFIX, needs no cluster and no private k
 func backupTable(backups []api.Backup, now time.Time) string {
 	rows := []string{"TIME\tREVISION\tKEYS\tSIZE\tFILE"}
 	for _, b := range backups {
-		content := fmt.Sprintf("%d\t%s", b.Revision, humanize.Comma(b.Keys))
-		if b.Revision == 0 {
-			content = "-\t-"
-		}
-		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%s", formatTime(b.Time, now), content, humanize.Bytes(uint64(b.Bytes)), b.Name))
+		rows = append(rows, fmt.Sprintf("%s\t%d\t%s\t%s\t%s",
+			formatTime(b.Time, now), b.Revision, humanize.Comma(b.Keys), humanize.Bytes(uint64(b.Bytes)), b.Name))
 	}
 	return table(rows)
 }

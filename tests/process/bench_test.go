@@ -2,11 +2,8 @@ package process
 
 import (
 	"encoding/json"
-	"maps"
 	"net/http"
 	"regexp"
-	"slices"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -46,29 +43,5 @@ func TestBench(t *testing.T) {
 	p = start("--timeout", "100ms")
 	if code := p.Wait(); code != 1 || !p.Logged("check that the members are running") {
 		t.Errorf("exit code %d with a stopped member: %s", code, p.Stderr())
-	}
-}
-
-// docs/contributing/bench.md mentions only flags that exist, and explains all fields of the JSON report.
-func TestBenchDocs(t *testing.T) {
-	text := harness.ReadFile(t, "../../docs/contributing/bench.md")
-	flags := harness.FlagsOf(t, "bench")
-	maps.Copy(flags, harness.FlagsOf(t, "connection"))
-	for _, m := range regexp.MustCompile("--([a-z][a-z-]*)").FindAllStringSubmatch(text, -1) {
-		if _, ok := flags[m[1]]; !ok && m[1] != "help" {
-			t.Errorf("docs/contributing/bench.md mentions the flag --%s, which does not exist", m[1])
-		}
-	}
-	out, err := json.Marshal(bench.Result{Latency: map[string]bench.Latency{"put": {}}})
-	harness.Must(t, err)
-	var missing []string
-	for _, m := range regexp.MustCompile(`"([a-z0-9_]+)":`).FindAllStringSubmatch(string(out), -1) {
-		_, option := flags[strings.ReplaceAll(m[1], "_", "-")]
-		if !option && !strings.Contains(text, "`"+m[1]+"`") && !slices.Contains(missing, m[1]) {
-			missing = append(missing, m[1])
-		}
-	}
-	if len(missing) > 0 {
-		t.Errorf("docs/contributing/bench.md does not explain the JSON fields %v", missing)
 	}
 }

@@ -67,8 +67,8 @@ func TestOlderDataDirectory(t *testing.T) {
 	harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1)).WantFailure(1, "pontoon restore")
 }
 
-// Backups are the way from one format of the data directory to the next, so those of all earlier versions stay
-// readable. Never change the files in testdata/backups; add one when the format of backups changes.
+// The backups of all releases stay readable. Never change the files in testdata/backups; add one when the format of
+// backups changes.
 func TestOlderBackups(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/backups/*.ndjson")

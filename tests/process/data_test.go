@@ -95,7 +95,7 @@ func TestCounter(t *testing.T) {
 // watchUntilEnd returns the changes of keys under w/ from a revision until the key w/end is written. When the
 // connection breaks, it resumes on the next member, after the last message.
 func watchUntilEnd(t *testing.T, urls []string, at int, from int64) (changes []api.Change) {
-	for last := int64(0); t.Context().Err() == nil; <-time.After(10 * time.Millisecond) { // all members may be down
+	for last := int64(0); t.Context().Err() == nil; time.Sleep(10 * time.Millisecond) { // all members may be down
 		at++
 		url := fmt.Sprint(urls[at%len(urls)], "/v1/watch?prefix=w/&from=", from)
 		req := httptest.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
@@ -144,7 +144,7 @@ func TestProcessWatch(t *testing.T) {
 	for id := range 4 {
 		writers.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
-				<-time.After(8 * time.Millisecond)
+				time.Sleep(8 * time.Millisecond) // limits the rate of writes
 				txn := fmt.Sprintf(`{"then":[{"put":{"key":"w/a%[1]d","value":"%[2]d"}},`+
 					`{"put":{"key":"w/b%[1]d","value":"%[2]d"}}]}`, id, n)
 				if (&harness.Process{URL: urls[(id+n)%3]}).Returns(http.StatusOK, http.MethodPost, "/v1/txn?timeout=2s", txn) {
@@ -190,7 +190,7 @@ func TestProcessTTLFrozenLeader(t *testing.T) {
 		return err == nil && a.Status/100 == 2
 	})
 	after[1] = time.Now()
-	<-time.After(time.Until(before[1].Add(ttl / 2)))
+	time.Sleep(time.Until(before[1].Add(ttl / 2))) // uses up half of the TTL
 	s.Procs[leader].Signal(syscall.SIGCONT)
 	checkExpiry := func(key string, written [2]time.Time) {
 		limit := time.Until(written[1].Add(ttl + harness.MaxWriteGap))

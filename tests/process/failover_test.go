@@ -109,12 +109,12 @@ func TestProcessFrozenLeader(t *testing.T) {
 		}
 		for range 4 { // these wait in its sockets when it continues
 			reads.Go(func() { read("before SIGCONT") })
-			<-time.After(25 * time.Millisecond)
+			time.Sleep(25 * time.Millisecond) // spreads the reads over time
 		}
 		frozen.Signal(syscall.SIGCONT)
 		for range 10 {
 			reads.Go(func() { read("after SIGCONT") })
-			<-time.After(5 * time.Millisecond)
+			time.Sleep(5 * time.Millisecond) // spreads the reads over time
 		}
 		reads.Wait()
 		frozen.WaitReady()
@@ -172,7 +172,7 @@ func TestProcessNewConnectionsFail(t *testing.T) {
 			}
 			frozen := s.Procs[s.Others(s.Leader())[0]]
 			frozen.Signal(syscall.SIGSTOP)
-			<-time.After(transport.PeerTimeout + 3*time.Second) // the duration of the fault
+			time.Sleep(transport.PeerTimeout + 3*time.Second) // the duration of the fault
 			frozen.Signal(syscall.SIGCONT)
 			s.WaitReady(s.IDs()...)
 			leader := s.Leader()

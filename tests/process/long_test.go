@@ -146,7 +146,7 @@ func TestProcessKillAtStart(t *testing.T) {
 	s := harness.NewCluster(t, 1)
 	for i := range 15 {
 		p := s.Spawn(1)
-		<-time.After(time.Duration(2*i) * time.Millisecond) // a little later each time
+		time.Sleep(time.Duration(2*i) * time.Millisecond) // a little later each time
 		p.Kill()
 	}
 	s.Start(1)
@@ -155,7 +155,7 @@ func TestProcessKillAtStart(t *testing.T) {
 	s.Listed = 2
 	for i := range 15 {
 		p := s.Spawn(2, "--join")
-		<-time.After(time.Duration(5*i) * time.Millisecond)
+		time.Sleep(time.Duration(5*i) * time.Millisecond) // a little later each time
 		p.Kill()
 	}
 	s.Spawn(2, "--join").WaitReady()

@@ -114,8 +114,8 @@ func addLatency(s *harness.NetCluster, roundTrip time.Duration) {
 			for {
 				select {
 				case p := <-arriving[i]:
-					<-time.After(time.Until(p.due))
-					_, _ = line.Write(p.data) // an error: the packet is lost, as in a network
+					time.Sleep(time.Until(p.due)) // the delay of the link
+					_, _ = line.Write(p.data)     // an error: the packet is lost, as in a network
 				case <-s.T.Context().Done():
 					return
 				}

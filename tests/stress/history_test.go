@@ -89,7 +89,7 @@ func (c *clients) run(ctx context.Context, id int, pause time.Duration) {
 		}
 		send := func(int) (linearizable.Response, bool) { return c.request(c.pickMember(r), in, headers...) }
 		out := c.history.Call(id, in, send, func(attempt int) bool {
-			<-time.After(20 * time.Millisecond)
+			time.Sleep(20 * time.Millisecond) // the pause before a retry
 			return idempotent && attempt < 200 && ctx.Err() == nil
 		})
 		if out.Known && in.Kind != linearizable.Get {

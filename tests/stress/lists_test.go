@@ -130,8 +130,8 @@ func (w *listClients) names(round int64) (names []string) {
 
 // run sends transactions until ctx ends. It stays with a member until a request fails.
 func (w *listClients) run(ctx context.Context, id int) {
-	known := map[string]string{} // the last known value of each list
-	for at := id; ctx.Err() == nil; <-time.After(w.pause) {
+	known := map[string]string{}                          // the last known value of each list
+	for at := id; ctx.Err() == nil; time.Sleep(w.pause) { // the pause limits the load
 		lists := w.names(w.appended.Load() / appendsPerRound)
 		rand.Shuffle(len(lists), func(i, j int) { lists[i], lists[j] = lists[j], lists[i] })
 		x := listTxn{lists: lists[:2+rand.IntN(2)], expected: map[string]string{}, put: map[string]string{}}

@@ -129,8 +129,8 @@ func TestSharedDirectory(t *testing.T) {
 		dir := t.TempDir()
 		foreign := []string{
 			"notes.txt", "pontoon-3-20000101T000000Z.ndjson", "pontoon-3.part", "pontoon-backup-1-3.ndjson",
-			"pontoon-backup-00000001-20000101T000000Z-0000000000000abc-33.ndjson",
-			"pontoon-backup-00000002-20000101T000000Z-0000000000000abd-3.ndjson",
+			"pontoon-backup-00000001-20000101T000000Z-revision-1-keys-1-0000000000000abc-33.ndjson",
+			"pontoon-backup-00000002-20000101T000000Z-revision-1-keys-1-0000000000000abd-3.ndjson",
 		}
 		write(t, dir, foreign...)
 		got := run(t, schedule(dir), 5*time.Hour+time.Minute)

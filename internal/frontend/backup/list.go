@@ -38,9 +38,8 @@ const (
 	maxNumber = 99_999_999
 )
 
-// nameParts also matches the names that earlier versions used, which lack the revision and the number of keys.
 var nameParts = regexp.MustCompile(
-	`^pontoon-backup-(\d{8})-(\w+)(?:-revision-(\d+)-keys-(\d+))?(?:-hmac-([0-9a-f]{32}))?-([0-9a-f]{16})-(\d+)\.ndjson$`)
+	`^pontoon-backup-(\d{8})-(\w+)-revision-(\d+)-keys-(\d+)(?:-hmac-([0-9a-f]{32}))?-([0-9a-f]{16})-(\d+)\.ndjson$`)
 
 // baseName returns the name of f without its directory.
 func (f file) baseName() string {
@@ -59,7 +58,7 @@ func parseFile(path string) (file, bool) {
 	if parts == nil || strings.HasSuffix(path, "/") {
 		return f, false
 	}
-	// The numbers consist of digits. A missing one is zero, and a backup with an invalid time counts as very old.
+	// The numbers consist of digits. A backup with an invalid time counts as very old.
 	f.number, _ = strconv.Atoi(parts[1])
 	f.Time, _ = time.Parse(stamp, parts[2])
 	f.Revision, _ = strconv.ParseInt(parts[3], 10, 64)

@@ -23,7 +23,7 @@ func TestList(t *testing.T) {
 
 	s.Dir = t.TempDir()
 	names := []string{
-		"pontoon-backup-00000001-20000101T010000Z-0000000000000abc-3.ndjson", // of an earlier version
+		named(1, "010000"),
 		strings.Replace(named(3, "020000"), "-3.", "-2.", 1),
 		named(2, "030000"),
 		strings.Replace(named(4, "040000"), "abc", "def", 1),
@@ -34,8 +34,6 @@ func TestList(t *testing.T) {
 		at := time.Date(2000, 1, 1, i+1, 0, 0, 0, time.UTC)
 		want = append(want, api.Backup{Name: filepath.Join(s.Dir, name), Time: at, Revision: 7, Keys: 1, Bytes: 60})
 	}
-	want[0].Revision = 0
-	want[0].Keys = 0
 
 	if got, err := List(t.Context(), s.Dir); err != nil || !slices.Equal(got, want) {
 		t.Errorf("all clusters: %v, want %v; %v", got, want, err)

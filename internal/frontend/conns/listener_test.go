@@ -305,7 +305,7 @@ func TestStuckWriteEnds(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for range 5 {
-				<-time.After(WriteTimeout / 3)
+				time.Sleep(WriteTimeout / 3) // a slow reader
 				io.CopyN(io.Discard, client, WritePiece)
 			}
 			client.Close()
@@ -328,7 +328,7 @@ func TestStuckSecondResponseEnds(t *testing.T) {
 			c.Response("GET")
 		}
 		c.Send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-		<-time.After(WriteTimeout + time.Second) // without reading
+		time.Sleep(WriteTimeout + time.Second) // without reading
 		if rest, _ := io.ReadAll(c.Reader); len(rest) != 0 {
 			t.Errorf("the server waited longer than WriteTimeout, and then sent %q", rest)
 		}
@@ -371,7 +371,10 @@ func TestHandlerWriteDeadline(t *testing.T) {
 					c.SetWriteDeadline(time.Time{})
 				}
 				if row.while != 0 {
-					go func() { <-time.After(time.Second); set(row.while) }()
+					go func() {
+						time.Sleep(time.Second) // the write is blocked by now
+						set(row.while)
+					}()
 				}
 				start := time.Now()
 				if _, err := c.Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != row.took {
@@ -394,7 +397,7 @@ func TestHandlerWriteDeadlineStays(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for {
-				<-time.After(WriteTimeout / 4)
+				time.Sleep(WriteTimeout / 4) // a slow reader
 				if _, err := io.CopyN(io.Discard, client, WritePiece); err != nil {
 					return
 				}
@@ -417,7 +420,7 @@ func TestWriteAfterSilence(t *testing.T) {
 		defer c.Close()
 		go io.Copy(io.Discard, client)
 		for _, silence := range []time.Duration{0, time.Second, 20 * time.Second, time.Hour} {
-			<-time.After(silence)
+			time.Sleep(silence) // the connection is idle
 			if _, err := c.Write([]byte("x")); err != nil {
 				t.Errorf("after %v: %v", silence, err)
 			}

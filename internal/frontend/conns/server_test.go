@@ -41,7 +41,7 @@ func TestShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, l := servePipes(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPut {
-				<-time.After(time.Second)
+				time.Sleep(time.Second) // a slow request
 			}
 		}))
 		unused, partial, idle, late, busy := l.Dial(t), l.Dial(t), l.Dial(t), l.Dial(t), l.Dial(t)
@@ -56,7 +56,7 @@ func TestShutdown(t *testing.T) {
 			}
 		}
 		go func() { done <- srv.Shutdown(t.Context()) }()
-		<-time.After(shutdownGrace / 2)
+		time.Sleep(shutdownGrace / 2) // the server is still shutting down
 		if l.Dial(t) != nil {
 			t.Error("a new connection was accepted")
 		}

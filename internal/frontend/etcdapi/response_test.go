@@ -114,7 +114,7 @@ func TestBudgetReclaimsMemory(t *testing.T) {
 			defer s.incoming.Close()
 			c := s.newConn(pipe, pipe)
 			check := func(when string, want bool) {
-				<-time.After(2 * stuckSteps * clockStep)
+				time.Sleep(2 * stuckSteps * clockStep) // long enough to close a stuck connection
 				if budget(limits.Memory).TryReserve("", 1) != want || c.mu.closed != want {
 					t.Errorf("%s: closed is %t", when, c.mu.closed)
 				}

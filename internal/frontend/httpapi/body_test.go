@@ -337,7 +337,7 @@ func TestSlowBodies(t *testing.T) {
 			start := time.Now()
 			c.Send(fmt.Sprintf("PUT /k%s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", row.query, row.bytes))
 			for _, pause := range row.pauses {
-				<-time.After(pause)
+				time.Sleep(pause) // a slow sender
 				c.Send("v")
 			}
 			a := c.Response("PUT")

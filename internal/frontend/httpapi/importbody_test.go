@@ -111,7 +111,7 @@ func TestImportPace(t *testing.T) {
 				t.Errorf("%d imports are in progress", n)
 			}
 			c.Close()
-			<-time.After(time.Second) // net/http lingers
+			time.Sleep(time.Second) // net/http lingers
 		})
 	}
 }
@@ -160,7 +160,7 @@ func TestImportLineBudget(t *testing.T) {
 			t.Errorf("%d bytes or imports are left", n)
 		}
 		second.Close()
-		<-time.After(time.Second) // net/http lingers
+		time.Sleep(time.Second) // net/http lingers
 	})
 }
 

@@ -84,7 +84,7 @@ func TestExportWhileWriting(t *testing.T) {
 			b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: []byte("new")},
 				kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("n%04d", i)})
 		}
-		<-time.After(150 * time.Millisecond) // longer than the timeout
+		time.Sleep(150 * time.Millisecond) // longer than the timeout
 		lines, trailer := exportLines(t, in)
 		if want := fmt.Sprintf(`{"end":true,"items":%d,"revision":%d}`, len(lines)+1, revision); trailer != want {
 			t.Errorf("trailer %s, want %s", trailer, want)

@@ -61,7 +61,7 @@ func TestLongPoll(t *testing.T) {
 					t.Error("the long poll does not count as a watcher")
 				}
 				if row.do != nil {
-					<-time.After(time.Second)
+					time.Sleep(time.Second) // the request is waiting
 					row.do(b)
 				}
 				a := c.Response("GET")
@@ -84,7 +84,7 @@ func TestLongPollForCreation(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		c := pipeServer(t, h)
 		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
-		<-time.After(time.Second)
+		time.Sleep(time.Second) // the request is waiting
 		b.do(put("k", "here"))
 		a := c.Response("GET")
 		if a.Status != 200 || a.Header.Get("ETag") != `"1"` || !strings.Contains(a.Body, `"value":"here"`) {

@@ -126,7 +126,7 @@ func TestStalledWatchEnds(t *testing.T) {
 						b.do(put("a", strings.Repeat("x", 1<<20)))
 						synctest.Wait()
 					}
-					<-time.After(time.Second)
+					time.Sleep(time.Second) // the client does not read
 					select {
 					case <-finished:
 						t.Fatal("the stream ended too early")
@@ -228,7 +228,7 @@ func TestIdleStreamLives(t *testing.T) {
 			if line, err := lines.ReadString('\n'); err != nil {
 				t.Fatalf("message %d: %q, %v", i, line, err)
 			}
-			<-time.After(10 * conns.WriteTimeout)
+			time.Sleep(10 * conns.WriteTimeout) // the watch is idle
 			b.do(put("a", "y"))
 		}
 	})
@@ -243,7 +243,7 @@ func TestIdleStreamLives(t *testing.T) {
 			if all += n; err != nil {
 				break
 			}
-			<-time.After(5 * time.Second)
+			time.Sleep(5 * time.Second) // a slow reader
 		}
 		if all != 64<<20 || time.Since(start) < 10*conns.WriteTimeout {
 			t.Errorf("%d bytes within %v", all, time.Since(start))
@@ -299,7 +299,7 @@ func TestStreamDeadlineEndsWithStream(t *testing.T) {
 		b.Hub.Lost()
 		w.want("0:  [overflow]")
 		w.wantEnd()
-		<-time.After(2 * abortDelay)
+		time.Sleep(2 * abortDelay) // a pending abort would happen in this time
 		c.Send("GET /livez HTTP/1.1\r\nHost: h\r\n\r\n")
 		if a := c.Response("GET"); a.Status != 200 {
 			t.Errorf("status %d", a.Status)

@@ -99,7 +99,7 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 		if app.closed.Load() {
 			t.Error("a client with a token was disconnected")
 		}
-		<-time.After(conns.WriteTimeout) // the remaining streams are reset
+		time.Sleep(conns.WriteTimeout) // the remaining streams are reset
 		synctest.Wait()
 		if n := a.limits.Memory.Streams.Used() + a.streams.Load(); n != 0 {
 			t.Errorf("%d bytes and streams are left", n)

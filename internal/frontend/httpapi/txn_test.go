@@ -253,7 +253,7 @@ func TestTxnReservesResult(t *testing.T) {
 					t.Errorf("%d slots are held during the wait", n)
 				}
 				if row.freedAfter > 0 {
-					<-time.After(row.freedAfter)
+					time.Sleep(row.freedAfter) // the transaction is waiting for memory
 					others = 0
 					budget.Release("", budget.Limit-row.free) // Used may include a concurrent attempt to reserve
 				}

@@ -316,7 +316,7 @@ func (u *undoCall) findBackup(
 	}
 
 	for _, b := range slices.Backward(all) {
-		if b.Revision == 0 || !suitable(b) { // a plan identifies its backup by the revision, so that must be known
+		if !suitable(b) {
 			continue
 		}
 		found := wanted == nil

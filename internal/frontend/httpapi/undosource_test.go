@@ -221,13 +221,12 @@ func TestUndoFromBackup(t *testing.T) {
 	})
 }
 
-// An undo skips a backup that is damaged, or whose revision is unknown, but not after the plan was shown.
+// An undo skips a backup that is damaged, but not after the plan was shown.
 func TestUndoSkipsUnusableBackups(t *testing.T) {
 	for name, spoil := range map[string]func(*storedBackup){
-		"truncated":   func(b *storedBackup) { b.content = b.content[:strings.Index(b.content, `{"end"`)] },
-		"empty":       func(b *storedBackup) { b.content = "" },
-		"invalid":     func(b *storedBackup) { b.content = strings.Replace(b.content, `"key":"b/secret"`, `"b/secret":1`, 1) },
-		"no revision": func(b *storedBackup) { b.Revision = 0 },
+		"truncated": func(b *storedBackup) { b.content = b.content[:strings.Index(b.content, `{"end"`)] },
+		"empty":     func(b *storedBackup) { b.content = "" },
+		"invalid":   func(b *storedBackup) { b.content = strings.Replace(b.content, `"key":"b/secret"`, `"b/secret":1`, 1) },
 	} {
 		h, b, backups := newOldMistake(t)
 		spoil(&backups.all[1])

@@ -248,7 +248,7 @@ func TestImportReadHasOwnDeadline(t *testing.T) {
 		}}, b.fake, testLimits())
 		c := pipeServer(t, h)
 		c.Send("POST /v1/kv HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\n")
-		<-time.After(testLimits().DefaultTimeout + time.Second)
+		time.Sleep(testLimits().DefaultTimeout + time.Second) // the body arrives after the default timeout
 		c.Send("\n")
 		if a := c.Response("POST"); a.Status != 200 {
 			t.Errorf("%d %s", a.Status, a.Body)

@@ -590,11 +590,11 @@ func TestWatchProgress(t *testing.T) {
 		}
 		w.want("1:  [progress]")
 		at(10 * time.Second)
-		<-time.After(4 * time.Second)
+		time.Sleep(4 * time.Second)        // part of the progress interval
 		b.do(put("b", "1"), put("b", "2")) // events that the watch does not select are not activity
 		w.want("3:  [progress]")
 		at(20 * time.Second)
-		<-time.After(9 * time.Second)
+		time.Sleep(9 * time.Second) // most of the progress interval
 		b.do(put("a", "2"))
 		w.want("4: put a=2") // restarts the interval
 		at(29 * time.Second)
@@ -631,7 +631,7 @@ func TestWatchProgressBehindEvents(t *testing.T) {
 		for i := range 20 {
 			b.do(put("a", strings.Repeat("x", streamPiece)+strconv.Itoa(i))) // stuck in the pipe
 		}
-		<-time.After(5 * time.Second)
+		time.Sleep(5 * time.Second) // the client does not read
 		for i := range 20 {
 			if f, ok := w.next(); !ok || f.Revision != int64(i+1) || f.Progress {
 				t.Fatalf("message %d: %.60q", i, f.data)

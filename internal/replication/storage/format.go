@@ -30,14 +30,9 @@ func checkFormat(dir string) (isNew bool, err error) {
 		return false, nil // Load reports the damage
 	case err != nil:
 		return false, dataDirError(dir, err)
-	case found < format:
-		return false, fmt.Errorf("%w: %s was written by an older version of Pontoon (format %d, not %d) and was not changed; "+
-			"to keep the data, stop all clients, start the cluster with the old binary and run 'pontoon backup FILE', then start "+
-			"a new cluster with this binary and empty data directories, and run 'pontoon restore FILE'; if the backup contains no "+
-			"tokens, create them again before you let clients connect", ErrRefused, dir, found, format)
-	case found > format:
-		return false, fmt.Errorf("%w: %s was written by a newer version of Pontoon (format %d, not %d) and was not changed; "+
-			"start this member with that version", ErrRefused, dir, found, format)
+	case found != format:
+		return false, fmt.Errorf("%w: %s was not written by this version of Pontoon (format %d, not %d) and was not changed; "+
+			"start this member with the version that wrote it, or choose another --data-dir", ErrRefused, dir, found, format)
 	}
 	return false, nil
 }
@@ -54,8 +49,7 @@ func hasEtcdData(dir string) bool {
 func readFormat(dir string) (found int, err error) {
 	err = readJSON(filepath.Join(dir, formatFile), &found)
 	if errors.Is(err, fs.ErrNotExist) {
-		// "incarnation" is a file of format 0 that exists even while the log is being replaced.
-		for _, name := range []string{"incarnation", "wal", "synced"} {
+		for _, name := range []string{"wal", "synced"} {
 			if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
 				return 0, err
 			}

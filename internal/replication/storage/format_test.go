@@ -15,11 +15,10 @@ import (
 // A directory in another format is refused before anything in it is created, changed or cleaned up.
 func TestOtherFormatIsRefused(t *testing.T) {
 	for name, x := range map[string]struct{ file, content, want string }{
-		"only a log":          {"wal/0.wal", "x", "pontoon restore"},
-		"a lost log":          {"synced", "x", "pontoon restore"},
-		"a log being swapped": {"incarnation", "x", "pontoon restore"},
-		"older":               {formatFile, addChecksum(strconv.Itoa(format - 1)), "pontoon restore"},
-		"newer":               {formatFile, addChecksum(strconv.Itoa(format + 1)), "newer version"},
+		"only a log": {"wal/0.wal", "x", "format 0,"},
+		"a lost log": {"synced", "x", "format 0,"},
+		"older":      {formatFile, addChecksum(strconv.Itoa(format - 1)), "the version that wrote it"},
+		"newer":      {formatFile, addChecksum(strconv.Itoa(format + 1)), "the version that wrote it"},
 	} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, x.file)

@@ -87,7 +87,7 @@ func TestSlowLookups(t *testing.T) {
 			t.Parallel()
 			dns := newTestDNS("127.0.0.1")
 			dns.set(func(context.Context) ([]string, error) {
-				<-time.After(5 * time.Second)
+				time.Sleep(5 * time.Second) // a slow DNS server
 				return []string{"127.0.0.1"}, nil
 			})
 			a, b := dns.newEnd(t, 1, PeerClient{}), dns.newEnd(t, 2, PeerClient{})

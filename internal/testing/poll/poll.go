@@ -28,6 +28,6 @@ func Within(t T, timeout time.Duration, what string, ok func() bool) {
 		if waited > timeout {
 			t.Fatalf("timed out waiting for %s", what)
 		}
-		<-time.After(max(time.Millisecond, waited/16))
+		time.Sleep(max(time.Millisecond, waited/16))
 	}
 }

@@ -55,7 +55,7 @@ func TestPatroni(t *testing.T) {
 	leader := c.leader()
 	_, history := p.get("http://" + p.web[next] + "/history") // contains each change of the primary
 	c.members[leader].Kill()
-	<-time.After(2 * ttl) // the primary must not change in this time
+	time.Sleep(2 * ttl) // the primary must not change in this time
 	if _, now := p.get("http://" + p.web[next] + "/history"); now != history || p.primary(3) != next {
 		t.Errorf("while a member of Pontoon was down, the history of primaries changed from %s to %s", history, now)
 	}
@@ -105,7 +105,7 @@ func TestPatroniWithUser(t *testing.T) {
 		}
 	}
 	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &before))
-	<-time.After(ttl + 5*time.Second) // the lock expires in this time unless Patroni renews its lease
+	time.Sleep(ttl + 5*time.Second) // the lock expires in this time unless Patroni renews its lease
 	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &after))
 	if len(before.Kvs) != 1 || before.Kvs[0].Lease == 0 || !slices.Equal(after.Kvs, before.Kvs) || p.primary(1) != 0 {
 		t.Errorf("the primary has not kept its lock: it was %+v, and is %+v", before.Kvs, after.Kvs)

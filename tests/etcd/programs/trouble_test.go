@@ -98,7 +98,7 @@ func TestPatroniStaysOnEtcdMember(t *testing.T) {
 		before := seen()
 		cutOff(s, used+1)
 		change(3)
-		<-time.After(maxDelay) // the change must not arrive in this time
+		time.Sleep(maxDelay) // the change must not arrive in this time
 		if seen() > before {
 			t.Errorf("with etcd, Patroni has seen the change within %v", maxDelay)
 		}
@@ -268,7 +268,7 @@ func (x *trouble) watchKubernetes() {
 		}
 	}
 	go func() { // ends with the API server
-		for ctx := x.Context(); ctx.Err() == nil; <-time.After(time.Second) {
+		for ctx := x.Context(); ctx.Err() == nil; time.Sleep(time.Second) { // pauses before it reconnects
 			follow()
 		}
 	}()

@@ -141,7 +141,7 @@ func (c *cluster) checkLease() bool {
 		return false
 	}
 	_, _ = c.client.KeepAliveOnce(ctx, lease.ID) // if this fails, the next renewal has a log entry instead
-	<-time.After(renewAfter)
+	time.Sleep(renewAfter)                       // uses up part of the TTL
 	renewed := time.Now()
 	if _, err := c.client.KeepAliveOnce(ctx, lease.ID); err != nil {
 		if age := time.Since(granted); errors.Is(err, rpctypes.ErrLeaseNotFound) && age < leaseTTL {
@@ -149,7 +149,7 @@ func (c *cluster) checkLease() bool {
 		}
 		return false
 	}
-	<-time.After(time.Until(renewed.Add(leaseTTL - time.Second/2)))
+	time.Sleep(time.Until(renewed.Add(leaseTTL - time.Second/2))) // until just before the lease may expire
 	r, err := c.client.TimeToLive(ctx, lease.ID)
 	if err != nil {
 		return false

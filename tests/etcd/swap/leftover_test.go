@@ -72,7 +72,7 @@ func (c *cluster) ids() (ids []uint64) {
 // each of its peers dozens of times.
 func (c *cluster) checkKeepRunning(members ...*member) {
 	c.Helper()
-	<-time.After(5 * time.Second)
+	time.Sleep(5 * time.Second) // no member may exit in this time
 	for _, m := range members {
 		if !m.Running() || m.wasToldToExit() {
 			c.Fatalf("%s has exited, or was told to exit", m.name)

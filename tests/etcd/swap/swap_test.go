@@ -196,7 +196,7 @@ func TestCrashes(t *testing.T) {
 		done := false
 		for delay := 10 * time.Millisecond; !done; delay += time.Duration(random.Int64N(int64(delay))) {
 			m.launch(c.pontoon)
-			<-time.After(delay)
+			time.Sleep(delay) // the crash comes a little later each time
 			done = m.ready() || (i == 0 && strings.Contains(m.Stderr(), waitingForMajority))
 			crashed := c.members[random.IntN(i+1) : i+1] // it may include members that were swapped earlier
 			killAll(crashed...)
