@@ -133,6 +133,9 @@ func flagError(c *cobra.Command, err error) error {
 	if c.Name() == "get" && unknown.GetSpecifiedName() == "prefix" {
 		return &exitError{2, "get prints a single key; for all keys with a prefix, use pontoon ls --values PREFIX"}
 	}
+	if c.Name() == "undo" && unknown.GetSpecifiedName() == "deleted" { // the closest flag, --delete, deletes keys
+		return &exitError{2, "unknown flag --deleted; to revert only the deletes of a --change, use --only-deletes"}
+	}
 	if strings.HasSuffix(text.Error(), "?") {
 		return fmt.Errorf("%w If it is an argument, put -- before it", text)
 	}

@@ -97,6 +97,7 @@ func TestCommands(t *testing.T) {
 		{"help bench", 0, "\nFlags:\n      --json ", ""},
 		{"bench --help", 0, "pontoon help connection", ""},
 		{"get a --prefix", 2, "", "pontoon ls --values PREFIX"},
+		{"undo --change 3 --deleted", 2, "", "use --only-deletes"},
 		{"watch a --prefix b", 2, "", "usage: pontoon watch"},
 		{"del --prefix a --prefix b", 2, "", "only one prefix"},
 		{"ls --revision 0", 2, "", "must be a positive number"},
