@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"net/http"
@@ -314,7 +315,7 @@ func (c *call) printLeader(l api.Leader) error {
 	text := fmt.Sprint(l.ID, " ", l.ClientURL)
 	for _, m := range members {
 		if name := givenName(m.ID, m.Name); m.ID == l.ID && name != "" {
-			text += " " + name
+			text = fmt.Sprint(l.ID, " ", cmp.Or(l.ClientURL, "-"), " ", name) // the name is always the third field
 		}
 	}
 	return c.print(l, text+"\n")

@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"testing"
 
@@ -34,6 +37,22 @@ func TestCommandsShowNames(t *testing.T) {
 		if !regexp.MustCompile(row.want).MatchString(stdout) {
 			t.Errorf("%s printed:\n%s%s\nwant a match for %s", row.command, stdout, stderr, row.want)
 		}
+	}
+}
+
+func TestLeaderWithoutClientURL(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/leader" {
+			fmt.Fprint(w, `{"id":2}`)
+			return
+		}
+		fmt.Fprint(w, `{"members":[{"id":2,"name":"etcd-b"}]}`)
+	}))
+	defer server.Close()
+
+	_, stdout, stderr := runCommand(t, "leader", "--endpoints", server.URL)
+	if want := "2 - etcd-b\n"; stdout != want {
+		t.Errorf("leader printed %q, want %q\n%s", stdout, want, stderr)
 	}
 }
 
