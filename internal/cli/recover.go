@@ -157,7 +157,7 @@ func describeLog(c *cobra.Command, m *join.StoppedMember) string {
 		return text
 	}
 	return text + fmt.Sprintf(`Even the leader's log may be missing acknowledged writes. To avoid losing any,
-stop all members and run %s --dry-run on a majority of these voters (at least %d of %d).
+stop all members and run %s --data-dir DIR --dry-run on a majority of these voters (at least %d of %d).
 Use the newest log: the one with the highest last term or, if the terms are equal, the highest last index.
 `, c.CommandPath(), len(voters)/2+1, len(voters))
 }

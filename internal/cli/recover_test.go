@@ -138,7 +138,7 @@ func TestEtcdExportAppliesWholeLog(t *testing.T) {
 	m.remove(3)
 	m.propose(4, kv.Command{Op: kv.OpPut, Key: "from a removed member"})
 
-	want := []string{"last term 2, last index 6", ": 1, 2, 4.", "at least 2 of 3", "run pontoon etcd export --dry-run"}
+	want := []string{"last term 2, last index 6", ": 1, 2, 4.", "at least 2 of 3", "run pontoon etcd export --data-dir DIR --dry-run"}
 	m.run("--dry-run", 0, want...)
 	m.run(m.export, 0, append(want, "2 keys at revision 3", "If you could not compare")...)
 	s, err := etcdsnap.Read(m.export, etcdsnap.Limits{})

@@ -82,8 +82,8 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 			return nil, fmt.Errorf("etcd %s is not part of Pontoon; run it with etcd's own binary, "+
 				"which works in front of a Pontoon cluster", args[i])
 		case !strings.HasPrefix(args[i], "-"):
-			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed; "+
-				"for commands such as status and undo, run this binary under the name pontoon", args[i])
+			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed, unless the first argument is check or export; "+
+				"for commands such as status and undo, run this binary under the name pontoon, without etcd", args[i])
 		case name == "h", name == "help":
 			return nil, ErrEtcdHelp
 		case name == "version":

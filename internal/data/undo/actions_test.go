@@ -194,6 +194,7 @@ func TestCandidateIsCertain(t *testing.T) {
 		{"several revisions", "0 al a/1= a/2=; 9 al -a/1; 9 al -a/2", false},
 		{"several rows", "0 al a/1= a/2=; 9 al -a/1; 20 al -a/2", false},
 		{"a key was overwritten since", "0 al a= b=good; 9 al -a; 20 al b=wrong", false},
+		{"the same revision has overwritten a key", "0 al a= b=good; 9 al -a b=wrong", false},
 		{"a key has gained a lease since", "0 al a= b=; 9 al -a; 20 al b=leased", false},
 		{"no delete", "0 al a=good; 9 al a=wrong", false},
 	} {

@@ -16,12 +16,9 @@ import (
 // This file finds the arguments for an undo when the user has selected only keys.
 
 // LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none.
-func (l *Log) LatestChange(to int64) (revision int64, err error) { return l.latest(to, l.selects) }
-
-// latest returns the latest revision up to the given one with a change for which counts returns true, or 0.
-func (l *Log) latest(to int64, counts func(*history.KeyChange) bool) (revision int64, err error) {
+func (l *Log) LatestChange(to int64) (revision int64, err error) {
 	err = l.backward(Range{Last: to}, func(r *history.Revision) bool {
-		keep(r, counts)
+		keep(r, l.selects)
 		if len(r.Changes) > 0 {
 			revision = r.Number
 		}
@@ -41,7 +38,8 @@ type Candidates struct {
 	// the selected keys, apart from keys with leases. Log.Before(Range) then undoes it.
 	//
 	// Being the only candidate is not enough. A row with several revisions may mix a mistake with the routine deletes of
-	// a job queue. And if the keys have changed since, the user may mean that change instead.
+	// a job queue. And if the keys have changed since, or that revision has also written some of them, the user may
+	// mean those changes instead.
 	Certain bool
 	Log     *Log
 	Range   Range
@@ -66,11 +64,23 @@ func (l *Log) Candidates(base *kv.View) (Candidates, error) {
 	if c.Count != 1 || c.Range.First != c.Range.Last {
 		return c, nil
 	}
-
-	isPermanent := func(change *history.KeyChange) bool { return l.selects(change) && !change.Leased() }
-	latest, err := l.latest(base.Revision(), isPermanent)
-	c.Certain = latest == c.Range.Last
+	c.Certain, err = l.endsWithDeletes(c.Range.First, base.Revision())
 	return c, err
+}
+
+// endsWithDeletes reports whether the deletes of revision first are the only selected changes from that revision to
+// last, apart from those of keys with leases.
+func (l *Log) endsWithDeletes(first, last int64) (only bool, err error) {
+	only = true
+	err = l.backward(Range{first, last}, func(r *history.Revision) bool {
+		keep(r, func(c *history.KeyChange) bool {
+			isCandidate := r.Number == first && c.Deleted
+			return l.selects(c) && !c.Leased() && !isCandidate
+		})
+		only = len(r.Changes) == 0
+		return only
+	})
+	return only, err
 }
 
 // latestDeletes finds the latest delete of each key that is missing in base. It returns the revisions of those that an
