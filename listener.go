@@ -248,7 +248,7 @@ func (s *server) apiLimits() frontend.Limits {
 		MaxHeap:        s.cfg.Memory.MaxHeap(),
 		Etcd:           s.cfg.EtcdLimits,
 		Refusals:       s.refusals,
-		AbortLog:       logging.Sampled(s.log),
+		AbortLog:       logging.SampledUnlessDebug(s.log),
 	}
 }
 
@@ -345,7 +345,7 @@ func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
 		Node:      s.node,
 		Call:      s.peerClient(),
 		CheckID:   s.members.CheckID,
-		Log:       logging.Sampled(s.log),
+		Log:       logging.SampledUnlessDebug(s.log),
 	})
 	s.node.connect(s.tr)
 	s.store.Connect(s.tr.Get)

@@ -589,7 +589,7 @@ func TestUnprotectedPeerPort(t *testing.T) {
 			t.Errorf("on %s: %s", host, status)
 		}
 		if exposed {
-			awaitHealthy(t, m.flagsFor("root"), "Advice:  member 1: "+config.PeerPortAdvice)
+			awaitHealthy(t, m.flagsFor("root"), "Advice:  member default: "+config.PeerPortAdvice)
 		}
 	}
 }

@@ -288,7 +288,7 @@ func TestConsolePlanCountsFolders(t *testing.T) {
 		member.Put(key, "x")
 	}
 	member.Want(http.StatusOK, "DELETE", "/v1/kv?prefix=shop/", "")
-	b := newTab(t, phoneWidth, phoneHeight)
+	b := newTab(t, 1280, 800)
 	b.open(member.URL)
 	b.undoRow("deleted 9 keys")
 	for _, want := range []string{"6 keys under shop/jobs/", "1 key directly in shop/", "2 keys under shop/routes/"} {

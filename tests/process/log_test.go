@@ -84,8 +84,6 @@ func TestProcessTerminalCloses(t *testing.T) {
 // On a terminal, recover changes nothing without the operator's consent.
 func TestRecoverAsksOnTerminal(t *testing.T) {
 	t.Parallel()
-	s := harness.StartCluster(t, 1)
-	s.Procs[1].Stop()
 	for _, row := range []struct {
 		flagsAndRedirections, answer string
 		wantRecovery                 bool
@@ -96,6 +94,8 @@ func TestRecoverAsksOnTerminal(t *testing.T) {
 		{`<"$2"`, "n", true}, // nobody would see the question
 		{`2>"$2"`, "n", true},
 	} {
+		s := harness.StartCluster(t, 2)
+		s.KillAll()
 		keyboard, device := newTerminal(t)
 		_, err := fmt.Fprintln(keyboard, row.answer)
 		harness.Must(t, err)

@@ -85,6 +85,7 @@ class UndoDialog {
   output = el('div', {id: 'undo-plan', role: 'status', tabIndex: -1, autofocus: true});
   failure = el('p', {id: 'undo-failure', className: 'warning', role: 'alert'});
   planned = null; // the request that applies the plan on the screen
+  lookedUp = null; // the action of that plan, if the member has chosen it
   turn = 0; // only the responses to the latest choice count
 
   // picker is a ChangePicker, or an object with its fields and read that never asks for a lookup.
@@ -100,6 +101,7 @@ class UndoDialog {
         return true;
       } catch (error) {
         this.failure.textContent = describeFailure(error);
+        if (this.lookedUp) this.picker.select(optionForAction(this.lookedUp)); // a new lookup could find another change
       }
     }
     return false;
@@ -156,6 +158,7 @@ class UndoDialog {
   }
 
   drawResponse(plan, {request, lookup}) {
+    this.lookedUp = lookup && plan.change;
     const isCreation = lookup?.key && plan.change && plan.keep.count > 0;
     if (plan.candidates?.length) this.drawCandidates(plan);
     else if (plan.candidate_backup) this.drawCandidateBackup(plan.candidate_backup, request);
