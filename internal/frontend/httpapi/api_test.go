@@ -448,7 +448,8 @@ func TestValuesAreReturnedUnchanged(t *testing.T) {
 		b.do(put("k", string(value)))
 		a := rawhttp.Exchange(t, addr, "GET", "/k", "", "")
 		if a.Body != string(value) || a.Header.Get("Content-Length") != strconv.Itoa(n) {
-			t.Errorf("%d bytes: got %d, Content-Length %q", n, len(a.Body), a.Header.Get("Content-Length"))
+			t.Errorf("a value of %d bytes is returned as %d bytes with Content-Length %q, want it unchanged",
+				n, len(a.Body), a.Header.Get("Content-Length"))
 		}
 		resp, err := rawhttp.HTTP2Client(t).Get("http://" + addr + "/k")
 		if err != nil {
@@ -456,8 +457,15 @@ func TestValuesAreReturnedUnchanged(t *testing.T) {
 		}
 		body, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
-		if err != nil || !bytes.Equal(body, value) || resp.ContentLength != int64(n) || resp.Header.Get("Etag") != `"1"` {
-			t.Errorf("HTTP/2, %d bytes: got %d, %v", n, len(body), err)
+		if err != nil {
+			t.Fatalf("could not read a value of %d bytes over HTTP/2: %v", n, err)
+		}
+		if !bytes.Equal(body, value) || resp.ContentLength != int64(n) {
+			t.Errorf("HTTP/2 returns a value of %d bytes as %d bytes with Content-Length %d, want it unchanged",
+				n, len(body), resp.ContentLength)
+		}
+		if got := resp.Header.Get("Etag"); got != `"1"` {
+			t.Errorf(`the ETag of a value of %d bytes over HTTP/2 is %s, want "1"`, n, got)
 		}
 	}
 }

@@ -87,9 +87,12 @@ func TestResponseBudget(t *testing.T) {
 					t.Errorf("%d after %v, want %d after %v: %.200s", a.Status, took, row.status, row.took, a.Body)
 				}
 				if a.Status == 429 {
-					if p := problemOf(t, a); p.Code != api.CodeOverloaded || p.Outcome != api.OutcomeNotApplied ||
-						a.Header.Get("Retry-After") == "" {
-						t.Errorf("%+v %v", p, a.Header)
+					if p := problemOf(t, a); p.Code != api.CodeOverloaded || p.Outcome != api.OutcomeNotApplied {
+						t.Errorf("the error has code %q and outcome %q, want %q and %q",
+							p.Code, p.Outcome, api.CodeOverloaded, api.OutcomeNotApplied)
+					}
+					if a.Header.Get("Retry-After") == "" {
+						t.Errorf("the rejection has the headers %v, want Retry-After among them", a.Header)
 					}
 				}
 				for _, s := range stalled {

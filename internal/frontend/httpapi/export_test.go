@@ -48,17 +48,28 @@ func TestExport(t *testing.T) {
 	} {
 		got := ask(t, h, "GET", "/v1/kv?"+row.query, "", acceptNDJSON)
 		if got.Status != 200 || got.Body != row.want {
-			t.Errorf("%s: %d\n%s, want\n%s", row.query, got.Status, got.Body, row.want)
+			t.Errorf("the export %q returns %d\n%swant 200\n%s", row.query, got.Status, got.Body, row.want)
 		}
-		if got.Header.Get("Content-Type") != "application/x-ndjson" || got.Header.Get("Vary") != "Accept" ||
-			got.Header.Get("X-Content-Type-Options") != "nosniff" {
-			t.Errorf("%s: %v", row.query, got.Header)
+		for name, want := range map[string]string{
+			"Content-Type":           "application/x-ndjson",
+			"Vary":                   "Accept",
+			"X-Content-Type-Options": "nosniff",
+		} {
+			if value := got.Header.Get(name); value != want {
+				t.Errorf("%s of the export %q is %q, want %q", name, row.query, value, want)
+			}
 		}
 		head := ask(t, h, "HEAD", "/v1/kv?"+row.query, "", acceptNDJSON)
-		if head.Status != 200 || head.Body != "" || head.Header.Get("Kv-Revision") == "" ||
-			head.Header.Get("Kv-Revision") != got.Header.Get("Kv-Revision") ||
-			head.Header.Get("Content-Type") != "application/x-ndjson" {
-			t.Errorf("%s: HEAD %d %v", row.query, head.Status, head.Header)
+		if head.Status != 200 || head.Body != "" {
+			t.Errorf("HEAD of the export %q returns %d %s, want 200 without a body", row.query, head.Status, head.Body)
+		}
+		wantRevision := got.Header.Get("Kv-Revision")
+		if revision := head.Header.Get("Kv-Revision"); revision == "" || revision != wantRevision {
+			t.Errorf("Kv-Revision of the export %q is %q for HEAD and %q for GET, want the same revision",
+				row.query, revision, wantRevision)
+		}
+		if media := head.Header.Get("Content-Type"); media != "application/x-ndjson" {
+			t.Errorf("HEAD of the export %q has Content-Type %q, want application/x-ndjson", row.query, media)
 		}
 	}
 }
@@ -96,15 +107,18 @@ func TestExportErrors(t *testing.T) {
 	} {
 		for _, method := range []string{"GET", "HEAD"} {
 			a := ask(t, h, method, "/v1/kv?"+query, "", acceptNDJSON)
-			if a.Status != 400 || method == "GET" && !strings.Contains(a.Body, detail) {
-				t.Errorf("%s %s: %d %s", method, query, a.Status, a.Body)
+			if a.Status != 400 {
+				t.Errorf("%s of the export %q returns %d %s, want 400", method, query, a.Status, a.Body)
+			}
+			if method == "GET" && !strings.Contains(a.Body, detail) {
+				t.Errorf("the error for the export %q is %s, want it to contain %q", query, a.Body, detail)
 			}
 		}
 	}
 	compact(b)
 	if a := ask(t, h, "GET", "/v1/kv?revision=1", "", acceptNDJSON,
 		"Accept: application/problem+json"); a.Status != 410 || problemOf(t, a).CompactRevision == 0 {
-		t.Errorf("compacted: %d %s", a.Status, a.Body)
+		t.Errorf("an export of a compacted revision returns %d %s, want 410 with compact_revision", a.Status, a.Body)
 	}
 	if n := h.inFlight.Load(); n != 0 {
 		t.Errorf("%d slots are in use", n)
@@ -206,19 +220,25 @@ func TestExportBound(t *testing.T) {
 		t.Errorf("%d slots held by exports that stream", n)
 	}
 	a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON, "Accept: application/json;q=0.5")
-	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" ||
-		!strings.Contains(p.Detail, "4 concurrent exports") {
-		t.Errorf("above the limit: %d %s", a.Status, a.Body)
+	p := problemOf(t, a)
+	if a.Status != 429 || p.Code != api.CodeOverloaded {
+		t.Errorf("an export above the limit returns %d %s, want 429 %s", a.Status, a.Body, api.CodeOverloaded)
+	}
+	if a.Header.Get("Retry-After") == "" {
+		t.Errorf("the rejection has the headers %v, want Retry-After among them", a.Header)
+	}
+	if want := "4 concurrent exports"; !strings.Contains(p.Detail, want) {
+		t.Errorf("the detail of the rejection is %q, want it to contain %q", p.Detail, want)
 	}
 	close(gate)
 	for range most {
 		if a := <-done; a.Status != 200 {
-			t.Errorf("%d %s", a.Status, a.Body)
+			t.Errorf("an export within the limit returns %d %s, want 200", a.Status, a.Body)
 		}
 	}
 	go func() { <-begun }()
 	if a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON); a.Status != 200 {
-		t.Errorf("after them: %d", a.Status)
+		t.Errorf("an export after the others have ended returns %d, want 200", a.Status)
 	}
 }
 

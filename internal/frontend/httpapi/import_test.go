@@ -141,12 +141,12 @@ func TestImport(t *testing.T) {
 			a := ask(t, h, "POST", "/v1/kv"+row.query, row.body, "Content-Type: application/x-www-form-urlencoded")
 			if row.want == "" {
 				if a.Status != 400 || !strings.Contains(a.Body, "must be within 8760h") {
-					t.Fatalf("%d %s", a.Status, a.Body)
+					t.Fatalf("the import returns %d %s, want 400 for an expiry beyond 8760h", a.Status, a.Body)
 				}
 				return
 			}
 			if a.Status != 200 || a.Body != row.want+"\n" {
-				t.Errorf("%d %s, want %s", a.Status, a.Body, row.want)
+				t.Errorf("the import returns %d %s, want 200 %s", a.Status, a.Body, row.want)
 			}
 			if got := contents(b); got != row.state {
 				t.Errorf("store %s, want %s", got, row.state)
@@ -275,11 +275,11 @@ func TestImportErrors(t *testing.T) {
 		"limit=1":  `unknown query option "limit"`, "ttl=5s": `unknown query option "ttl"`, "timeout=0": "must be a duration",
 	} {
 		if a := ask(t, h, "POST", "/v1/kv?"+query, "{}"); a.Status != 400 || !strings.Contains(a.Body, detail) {
-			t.Errorf("%s: %d %s", query, a.Status, a.Body)
+			t.Errorf("an import with %s returns %d %s, want 400 with %q", query, a.Status, a.Body, detail)
 		}
 	}
 	if a := ask(t, h, "POST", "/v1/kv", "{}", "If-Match: *"); a.Status != 400 || !strings.Contains(a.Body, "If-Match") {
-		t.Errorf("If-Match: %d %s", a.Status, a.Body)
+		t.Errorf("an import with If-Match returns %d %s, want 400 that names the header", a.Status, a.Body)
 	}
 	if a := ask(t, h, "POST", "/v1/kv", "{}", "Origin: http://evil.example"); a.Status != 403 {
 		t.Errorf("a request from a page of another origin: %d %s", a.Status, a.Body)
@@ -290,14 +290,18 @@ func TestImportErrors(t *testing.T) {
 	body := `{"key":"a","value":"123456789"}`
 	for _, header := range []string{"Idempotency-Key: one", "X: y"} {
 		a := askJSON(t, h, "POST", "/v1/kv?atomic", body, 413, nil, header)
-		if p := problemOf(t, a); p.Code != api.CodeTooLarge || !strings.Contains(p.Hint, "its length is not limited") ||
-			contents(b) != "" {
-			t.Errorf("%s", a.Body)
+		const hint = "its length is not limited"
+		if p := problemOf(t, a); p.Code != api.CodeTooLarge || !strings.Contains(p.Hint, hint) {
+			t.Errorf("the error for a long atomic import with %q is %s, want %s with the hint %q",
+				header, a.Body, api.CodeTooLarge, hint)
+		}
+		if got := contents(b); got != "" {
+			t.Errorf("the store has %s after a rejected import with %q, want nothing", got, header)
 		}
 	}
 	askJSON(t, h, "POST", "/v1/kv?atomic", body[:len(body)-5]+`"}`, 200, nil)
 	if a := ask(t, h, "POST", "/v1/kv", strings.Repeat(body+"\n", 10)); a.Status != 200 {
-		t.Errorf("streamed: %d %s", a.Status, a.Body)
+		t.Errorf("a streamed import above the transaction limit returns %d %s, want 200", a.Status, a.Body)
 	}
 }
 
@@ -314,14 +318,20 @@ func TestAtomicImportOfOneKeyTwice(t *testing.T) {
 		a := ask(t, h, "POST", "/v1/kv?atomic", strings.Join(row.lines, "\n"), "Accept: application/json")
 		if row.bad == 0 {
 			if a.Status != 200 {
-				t.Errorf("%q: %d %s", row.lines, a.Status, a.Body)
+				t.Errorf("the import of %q returns %d %s, want 200", row.lines, a.Status, a.Body)
 			}
 			continue
 		}
 		p := problemOf(t, a)
-		if a.Status != 400 || p.Line != row.bad || !strings.Contains(p.Detail, "the key is already in line") ||
-			p.Outcome != api.OutcomeNotApplied || contents(b) != "" {
-			t.Errorf("%q: %d %s", row.lines, a.Status, a.Body)
+		if a.Status != 400 || p.Outcome != api.OutcomeNotApplied {
+			t.Errorf("the import of %q returns %d %s, want 400 and not_applied", row.lines, a.Status, a.Body)
+		}
+		if want := "the key is already in line"; p.Line != row.bad || !strings.Contains(p.Detail, want) {
+			t.Errorf("the error for %q is %q in line %d, want %q in line %d",
+				row.lines, p.Detail, p.Line, want, row.bad)
+		}
+		if got := contents(b); got != "" {
+			t.Errorf("the store has %s after the rejected import of %q, want nothing", got, row.lines)
 		}
 	}
 }
@@ -340,8 +350,15 @@ func TestImportChunks(t *testing.T) {
 	_, b := newReferenceAPI(t, testLimits())
 	var chunks []int
 	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
-		if !c.Txn.SeparateRevisions || !c.Txn.CountsOnly || c.IdempotencyKey != nil || c.Wall == 0 {
-			t.Errorf("a chunk with %+v", *c.Txn)
+		if !c.Txn.SeparateRevisions || !c.Txn.CountsOnly {
+			t.Errorf("a chunk has SeparateRevisions %v and CountsOnly %v, want both true",
+				c.Txn.SeparateRevisions, c.Txn.CountsOnly)
+		}
+		if c.IdempotencyKey != nil {
+			t.Errorf("a chunk has the idempotency key %v, want none", c.IdempotencyKey)
+		}
+		if c.Wall == 0 {
+			t.Error("a chunk has the wall time 0, want the member's time")
 		}
 		chunks = append(chunks, len(c.Txn.Then))
 		return b.Propose(ctx, c)
@@ -359,7 +376,8 @@ func TestImportChunks(t *testing.T) {
 	} {
 		chunks = nil
 		if a := ask(t, h, "POST", "/v1/kv?timeout=1m", row.body); a.Status != 200 || !slices.Equal(chunks, row.want) {
-			t.Errorf("%d %s: chunks %v, want %v", a.Status, a.Body, chunks, row.want)
+			t.Errorf("the import returns %d %s after chunks of %v lines, want 200 after %v",
+				a.Status, a.Body, chunks, row.want)
 		}
 	}
 }
@@ -394,10 +412,22 @@ func TestImportFailsInTheMiddle(t *testing.T) {
 		a := askJSON(t, h, "POST", "/v1/kv", importLines(2001), row.status, nil)
 		p := problemOf(t, a)
 		detail := strings.Replace(row.detail, "lines 2001 to 2001", "line 2001", 1)
-		if p.Line != 1000*row.chunk+1 || !strings.HasPrefix(p.Detail, detail) || p.Outcome != row.outcome || p.Applied == nil ||
-			*p.Applied != (api.Imported{Put: int64(1000 * row.chunk), Revision: int64(1000 * row.chunk)}) ||
-			!strings.HasPrefix(p.Hint, fmt.Sprintf("continue from line %d: ", p.Line)) {
-			t.Errorf("%v: %s", row, a.Body)
+		failure := fmt.Sprintf("%q in chunk %d", row.err, row.chunk)
+		if want := 1000*row.chunk + 1; p.Line != want {
+			t.Errorf("%s: the error names line %d, want %d", failure, p.Line, want)
+		}
+		if !strings.HasPrefix(p.Detail, detail) {
+			t.Errorf("%s: the detail is %q, want the prefix %q", failure, p.Detail, detail)
+		}
+		if p.Outcome != row.outcome {
+			t.Errorf("%s: the outcome is %q, want %q", failure, p.Outcome, row.outcome)
+		}
+		applied := api.Imported{Put: int64(1000 * row.chunk), Revision: int64(1000 * row.chunk)}
+		if p.Applied == nil || *p.Applied != applied {
+			t.Errorf("%s: the applied part is %+v, want %+v", failure, p.Applied, applied)
+		}
+		if want := fmt.Sprintf("continue from line %d: ", p.Line); !strings.HasPrefix(p.Hint, want) {
+			t.Errorf("%s: the hint is %q, want the prefix %q", failure, p.Hint, want)
 		}
 		if n := h.inFlight.Load(); n != 0 {
 			t.Errorf("%d slots are in use", n)
@@ -406,7 +436,7 @@ func TestImportFailsInTheMiddle(t *testing.T) {
 		n = 1000
 		a = askJSON(t, h, "POST", "/v1/kv?atomic", importLines(5), row.status, nil)
 		if p := problemOf(t, a); p.Line != 0 || p.Applied != nil || p.Outcome == api.OutcomeApplied {
-			t.Errorf("atomic, %v: %s", row, a.Body)
+			t.Errorf("the error for %q in an atomic import is %s, want no line and nothing applied", row.err, a.Body)
 		}
 	}
 }
@@ -430,8 +460,15 @@ func TestImportLeases(t *testing.T) {
 	b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute})
 	for target, line := range map[string]int{"/v1/kv": 1, "/v1/kv?atomic": 0} {
 		p := problemOf(t, askJSON(t, h, "POST", target, body, 404, nil))
-		if p.Code != api.CodeLeaseNotFound || p.Line != line || p.Outcome != api.OutcomeNotApplied || contents(b) != "" {
-			t.Errorf("%s: %+v, store %s", target, p, contents(b))
+		if p.Code != api.CodeLeaseNotFound || p.Outcome != api.OutcomeNotApplied {
+			t.Errorf("POST %s fails with code %q and outcome %q, want %q and %q",
+				target, p.Code, p.Outcome, api.CodeLeaseNotFound, api.OutcomeNotApplied)
+		}
+		if p.Line != line {
+			t.Errorf("the error of POST %s names line %d, want %d", target, p.Line, line)
+		}
+		if got := contents(b); got != "" {
+			t.Errorf("the store has %s after POST %s, want nothing", got, target)
 		}
 	}
 
@@ -439,9 +476,17 @@ func TestImportLeases(t *testing.T) {
 	first := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
 	b.do(kv.Command{Op: kv.OpRevoke, Lease: 1})
 	again := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
-	if first.Status != 404 || again.Status != 404 || first.Body != again.Body ||
-		again.Header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
-		t.Errorf("%d %s, then %d %s", first.Status, first.Body, again.Status, again.Body)
+	if first.Status != 404 {
+		t.Errorf("the import with an idempotency key returns %d %s, want 404", first.Status, first.Body)
+	}
+	if again.Status != 404 || again.Body != first.Body {
+		t.Errorf("the retry returns %d %s, want 404 %s", again.Status, again.Body, first.Body)
+	}
+	if got := again.Header.Get("Kv-Idempotent-Replay"); got != "true" {
+		t.Errorf("Kv-Idempotent-Replay of the retry is %q, want true", got)
+	}
+	if got := contents(b); got != "" {
+		t.Errorf("the store has %s after the retry, want nothing", got)
 	}
 }
 
@@ -471,7 +516,7 @@ func TestImportExpires(t *testing.T) {
 			at := time.Now().Add(left).UTC()
 			a := ask(t, h, "POST", "/v1/kv", fmt.Sprintf(`{"key":"k","value":"v","lease":"55","expires":%q}`, at.Format(time.RFC3339Nano)))
 			if a.Status != 200 {
-				t.Fatalf("%d %s", a.Status, a.Body)
+				t.Fatalf("the import of a key that expires in %v returns %d %s, want 200", left, a.Status, a.Body)
 			}
 			b.RLock()
 			defer b.RUnlock()
@@ -492,27 +537,38 @@ func TestImportIdempotent(t *testing.T) {
 			`"}` + "\n" +
 			`{"key":"p","value":"x","expires":"1999-01-02T03:04:05Z"}` // the bubble's clock starts in 2000
 		first := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
-		if first.Status != 200 || first.Body != `{"put":5,"deleted":0,"skipped":1,"revision":5}`+"\n" ||
-			first.Header.Get("Kv-Idempotency-Window") == "" {
-			t.Fatalf("%d %s %v", first.Status, first.Body, first.Header)
+		const result = `{"put":5,"deleted":0,"skipped":1,"revision":5}` + "\n"
+		if first.Status != 200 || first.Body != result {
+			t.Fatalf("the first import returns %d %s, want 200 %s", first.Status, first.Body, result)
+		}
+		if first.Header.Get("Kv-Idempotency-Window") == "" {
+			t.Fatalf("the first response has the headers %v, want Kv-Idempotency-Window among them", first.Header)
 		}
 		b.do(kv.Command{Op: kv.OpDeleteRange})
 		time.Sleep(time.Minute)
 		again := ask(t, h, "POST", "/v1/kv?timeout=9s", body, "Idempotency-Key: one")
-		if again.Status != 200 || again.Body != first.Body || again.Header.Get("Kv-Revision") != "5" ||
-			again.Header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
-			t.Errorf("%d %s %v, store %s", again.Status, again.Body, again.Header, contents(b))
+		if again.Status != 200 || again.Body != first.Body {
+			t.Errorf("the retry returns %d %s, want 200 %s", again.Status, again.Body, first.Body)
+		}
+		if got := again.Header.Get("Kv-Revision"); got != "5" {
+			t.Errorf("Kv-Revision of the retry is %q, want 5", got)
+		}
+		if got := again.Header.Get("Kv-Idempotent-Replay"); got != "true" {
+			t.Errorf("Kv-Idempotent-Replay of the retry is %q, want true", got)
+		}
+		if got := contents(b); got != "" {
+			t.Errorf("the store has %s after the retry, want nothing", got)
 		}
 		for query, other := range map[string]string{"": body + "\n", "?mode=create": body, "?atomic": importLines(3)} {
 			if a := ask(t, h, "POST", "/v1/kv"+query, other, "Idempotency-Key: one"); a.Status != 422 {
-				t.Errorf("another import%s: %d %s", query, a.Status, a.Body)
+				t.Errorf("another import%s with the same key returns %d %s, want 422", query, a.Status, a.Body)
 			}
 		}
 		// An empty import has a result, too.
+		const emptyResult = `{"put":0,"deleted":0,"skipped":0,"revision":6}` + "\n"
 		for range 2 {
-			if a := ask(t, h, "POST", "/v1/kv", "", "Idempotency-Key: two"); a.Status != 200 ||
-				a.Body != `{"put":0,"deleted":0,"skipped":0,"revision":6}`+"\n" {
-				t.Errorf("%d %s", a.Status, a.Body)
+			if a := ask(t, h, "POST", "/v1/kv", "", "Idempotency-Key: two"); a.Status != 200 || a.Body != emptyResult {
+				t.Errorf("an empty import returns %d %s, want 200 %s", a.Status, a.Body, emptyResult)
 			}
 			fill(b, "x")
 		}
@@ -564,12 +620,19 @@ func TestSlowImport(t *testing.T) {
 					whole := strings.Count(body[:40_000], "\n")
 					p := problemOf(t, a)
 					detail := fmt.Sprintf("line %d: the body ended early: received nothing for 10s; nothing was applied from line 1001 on", whole+1)
-					if a.Status != 400 || p.Line != 1001 || p.Applied == nil || p.Applied.Put != 1000 ||
-						p.Outcome != api.OutcomeApplied || p.Detail != detail {
-						t.Errorf("%d %s", a.Status, a.Body)
+					if a.Status != 400 || p.Outcome != api.OutcomeApplied {
+						t.Errorf("the stalled import returns %d with outcome %q, want 400 with %q",
+							a.Status, p.Outcome, api.OutcomeApplied)
+					}
+					if p.Line != 1001 || p.Applied == nil || p.Applied.Put != 1000 {
+						t.Errorf("the error is %s, want line 1001 and 1000 applied puts", a.Body)
+					}
+					if p.Detail != detail {
+						t.Errorf("the detail is %q, want %q", p.Detail, detail)
 					}
 				} else if a.Status != 200 || a.Body != `{"put":1500,"deleted":0,"skipped":0,"revision":1500}`+"\n" || len(waits) != 2 {
-					t.Errorf("%d %s, %d chunks", a.Status, a.Body, len(waits))
+					t.Errorf("the import returns %d %s after %d chunks, want 200 with 1500 puts after 2",
+						a.Status, a.Body, len(waits))
 				}
 				for _, w := range waits {
 					if w != 5*time.Second {
@@ -638,15 +701,20 @@ func TestImportHTTP2(t *testing.T) {
 		}
 		return resp.StatusCode, string(text)
 	}
-	if status, text := post(strings.NewReader(importLines(20_000))); status != 200 ||
-		text != `{"put":20000,"deleted":0,"skipped":0,"revision":20000}`+"\n" {
-		t.Errorf("%d %s", status, text)
+	const result = `{"put":20000,"deleted":0,"skipped":0,"revision":20000}` + "\n"
+	if status, text := post(strings.NewReader(importLines(20_000))); status != 200 || text != result {
+		t.Errorf("a valid import returns %d %s, want 200 %s", status, text, result)
 	}
 	status, text := post(strings.NewReader(importLines(1000) + "x\n" + importLines(100_000)))
 	var p api.Error
-	if err := json.Unmarshal([]byte(text), &p); err != nil || status != 400 || p.Line != 1001 || p.Applied == nil ||
-		p.Applied.Put != 1000 {
-		t.Errorf("%d %s", status, text)
+	if err := json.Unmarshal([]byte(text), &p); err != nil {
+		t.Fatalf("could not decode the response %d %s to an invalid line: %v", status, text, err)
+	}
+	if status != 400 || p.Line != 1001 {
+		t.Errorf("an import with an invalid line returns %d %s, want 400 for line 1001", status, text)
+	}
+	if p.Applied == nil || p.Applied.Put != 1000 {
+		t.Errorf("the part applied before the invalid line is %+v, want 1000 puts", p.Applied)
 	}
 }
 
@@ -657,7 +725,7 @@ func TestImportRespondsWhileClientSends(t *testing.T) {
 	body := importLines(1500) + "x\n" + importLines(50_000)
 	a := rawhttp.Exchange(t, addr, "POST", "/v1/kv", "Accept: application/json\r\n", body)
 	if p := problemOf(t, a); a.Status != 400 || p.Line != 1501 || p.Applied.Put != 1500 {
-		t.Errorf("%d %s", a.Status, a.Body)
+		t.Errorf("the import returns %d %s, want 400 for line 1501 after 1500 puts", a.Status, a.Body)
 	}
 }
 
@@ -670,9 +738,14 @@ func TestImportTruncatedBody(t *testing.T) {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	p := problemOf(t, rawhttp.Response{Status: w.Code, Header: w.Header(), Body: w.Body.String()})
-	if w.Code != 400 || p.Line != 1 || p.Applied == nil || p.Applied.Put != 0 ||
-		!strings.HasPrefix(p.Detail, "line 3: the body ended early") || contents(b) != "" {
-		t.Errorf("%d %s, store %s", w.Code, w.Body, contents(b))
+	if want := "line 3: the body ended early"; w.Code != 400 || !strings.HasPrefix(p.Detail, want) {
+		t.Errorf("the truncated import returns %d with the detail %q, want 400 with %q", w.Code, p.Detail, want)
+	}
+	if p.Line != 1 || p.Applied == nil || p.Applied.Put != 0 {
+		t.Errorf("the error is %s, want line 1 and 0 applied puts", w.Body)
+	}
+	if got := contents(b); got != "" {
+		t.Errorf("the store has %s after the truncated import, want nothing", got)
 	}
 }
 
@@ -699,18 +772,21 @@ func TestImportBound(t *testing.T) {
 		t.Errorf("2 imports use %d slots", n)
 	}
 	a := ask(t, h, "POST", "/v1/kv", importLines(1), "Accept: application/json")
-	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded ||
-		!strings.Contains(p.Detail, "2 concurrent imports") || p.Outcome != api.OutcomeNotApplied {
-		t.Errorf("above the limit: %d %s", a.Status, a.Body)
+	p := problemOf(t, a)
+	if a.Status != 429 || p.Code != api.CodeOverloaded || p.Outcome != api.OutcomeNotApplied {
+		t.Errorf("an import above the limit returns %d %s, want 429, overloaded and not_applied", a.Status, a.Body)
+	}
+	if want := "2 concurrent imports"; !strings.Contains(p.Detail, want) {
+		t.Errorf("the detail of the rejection is %q, want it to contain %q", p.Detail, want)
 	}
 	close(gate)
 	for range 2 {
 		if a := <-done; a.Status != 200 {
-			t.Errorf("%d %s", a.Status, a.Body)
+			t.Errorf("an import within the limit returns %d %s, want 200", a.Status, a.Body)
 		}
 	}
 	go func() { <-begun }()
 	if a := ask(t, h, "POST", "/v1/kv", importLines(1)); a.Status != 200 {
-		t.Errorf("after them: %d", a.Status)
+		t.Errorf("an import after the others have ended returns %d, want 200", a.Status)
 	}
 }

@@ -43,14 +43,21 @@ func FuzzImport(f *testing.F) {
 			}
 		} else {
 			p := problemOf(t, a)
-			if a.Status >= 500 || p.Outcome == api.OutcomeUnknown || how&5 == 0 && (p.Line == 0 || p.Applied == nil) {
-				t.Fatalf("%q%s: %d %s", body, query, a.Status, a.Body)
+			if a.Status >= 500 || p.Outcome == api.OutcomeUnknown {
+				t.Fatalf("the import %s of %q returns %d %s, want a client error with a known outcome",
+					query, body, a.Status, a.Body)
+			}
+			streamed := how&5 == 0 // neither atomic nor idempotent
+			if streamed && (p.Line == 0 || p.Applied == nil) {
+				t.Fatalf("the streamed import %s of %q fails with %s, want a line and the applied part",
+					query, body, a.Body)
 			}
 			if p.Applied != nil {
 				did = *p.Applied
 			}
 			if changed := did.Put+did.Deleted > 0; changed != (p.Outcome == api.OutcomeApplied) {
-				t.Fatalf("%q%s: %s", body, query, a.Body)
+				t.Fatalf("the import %s of %q fails with %s, want the outcome applied exactly if keys have changed",
+					query, body, a.Body)
 			}
 		}
 		want := did.Put + did.Deleted
@@ -58,7 +65,8 @@ func FuzzImport(f *testing.F) {
 			want = min(want, 1)
 		}
 		if b.Changes().Revision() != want {
-			t.Fatalf("%q%s: revision %d after %d %s", body, query, b.Changes().Revision(), a.Status, a.Body)
+			t.Fatalf("the revision after the import %s of %q is %d, want %d for the response %d %s",
+				query, body, b.Changes().Revision(), want, a.Status, a.Body)
 		}
 	})
 }
@@ -102,10 +110,13 @@ func TestImportPace(t *testing.T) {
 				}
 			}
 			// The server reads late data for a moment before it responds.
-			if took := time.Since(start); a.Status != row.status || took < row.took-row.every || took > row.took+drainTime ||
-				!strings.Contains(a.Body, row.detail) {
-				t.Errorf("%q of %d bytes: %d after %v, want %d after %v: %s", row.query, len(row.piece), a.Status, took,
-					row.status, row.took, a.Body)
+			took := time.Since(start)
+			name := fmt.Sprintf("the import%s in pieces of %d bytes", row.query, len(row.piece))
+			if a.Status != row.status || !strings.Contains(a.Body, row.detail) {
+				t.Errorf("%s returns %d %s, want %d with %q", name, a.Status, a.Body, row.status, row.detail)
+			}
+			if took < row.took-row.every || took > row.took+drainTime {
+				t.Errorf("%s took %v, want between %v and %v", name, took, row.took-row.every, row.took+drainTime)
 			}
 			if n := h.imports(); n != 0 {
 				t.Errorf("%d imports are in progress", n)
@@ -144,9 +155,18 @@ func TestImportLineBudget(t *testing.T) {
 		second := begin()
 		go io.WriteString(second, strings.Repeat(long, 3)) // the connection is closed before all is sent
 		a := second.Response("POST")
-		if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || p.Line != 2 ||
-			p.Outcome != api.OutcomeApplied || p.Applied.Put != 1 || a.Header.Get("Retry-After") == "" {
-			t.Errorf("with an exhausted budget: %d %s", a.Status, a.Body)
+		p := problemOf(t, a)
+		if a.Status != 429 || p.Code != api.CodeOverloaded {
+			t.Errorf("an import above the budget returns %d %s, want 429 %s", a.Status, a.Body, api.CodeOverloaded)
+		}
+		if p.Line != 2 || p.Outcome != api.OutcomeApplied {
+			t.Errorf("the error names line %d and the outcome %q, want 2 and %q", p.Line, p.Outcome, api.OutcomeApplied)
+		}
+		if p.Applied == nil || p.Applied.Put != 1 {
+			t.Errorf("the part applied before the long line is %+v, want 1 put", p.Applied)
+		}
+		if a.Header.Get("Retry-After") == "" {
+			t.Errorf("the rejection has the headers %v, want Retry-After among them", a.Header)
 		}
 		first.Send("\"}\n")
 		first.Send("\n")

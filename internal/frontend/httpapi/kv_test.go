@@ -143,10 +143,19 @@ func TestPutEstimatesExpiry(t *testing.T) {
 	_, _, addr := serveReference(t)
 	before := time.Now().Truncate(time.Millisecond)
 	a := rawhttp.Exchange(t, addr, "PUT", "/k?ttl=30s", "", "v")
-	expires, err := time.Parse(time.RFC3339, a.Header.Get("Kv-Expires"))
-	if err != nil || a.Status != 204 || expires.Before(before.Add(30*time.Second)) ||
-		expires.After(time.Now().Add(30*time.Second)) || !strings.HasSuffix(a.Header.Get("Kv-Expires"), "Z") {
-		t.Errorf("PUT: %d, Kv-Expires %q, %v", a.Status, a.Header.Get("Kv-Expires"), err)
+	if a.Status != 204 {
+		t.Errorf("the put returns %d %s, want 204", a.Status, a.Body)
+	}
+	header := a.Header.Get("Kv-Expires")
+	expires, err := time.Parse(time.RFC3339, header)
+	if err != nil {
+		t.Fatalf("could not parse Kv-Expires: %v", err)
+	}
+	if expires.Before(before.Add(30*time.Second)) || expires.After(time.Now().Add(30*time.Second)) {
+		t.Errorf("Kv-Expires is %s, want 30s after the put, which started at %v", header, before.UTC())
+	}
+	if !strings.HasSuffix(header, "Z") {
+		t.Errorf("Kv-Expires is %s, want a time in UTC that ends with Z", header)
 	}
 }
 
@@ -292,7 +301,8 @@ func TestOpenWrites(t *testing.T) {
 			a := rawhttp.Exchange(t, serveTest(t, newTestAPI(&fakeBackend{err: row.err}, testLimits())), method, target,
 				"Accept: application/json\r\n", body)
 			if p := problemOf(t, a); a.Status != row.status || p.Outcome != row.outcome {
-				t.Errorf("%s, %v: %d %s", call, row.err, a.Status, a.Body)
+				t.Errorf("%s with the store error %q returns %d %s, want %d with outcome %q",
+					call, row.err, a.Status, a.Body, row.status, row.outcome)
 			}
 		}
 	}
@@ -306,12 +316,17 @@ func TestEntryJSONRoundTrip(t *testing.T) {
 	a := rawhttp.Exchange(t, addr, "GET", "/v1/kv/k%FF", "Accept: application/json\r\n", "")
 	var e api.Entry
 	if err := json.Unmarshal([]byte(a.Body), &e); err != nil {
-		t.Fatalf("%v in %s", err, a.Body)
+		t.Fatalf("could not decode the entry %s: %v", a.Body, err)
 	}
-	want := time.UnixMilli(1 + 60_000)
-	if e.Key != "k\xff" || string(e.Value) != "\x00<&>\u2028" || e.CreateRevision != 1 || e.ModRevision != 1 ||
-		e.Version != 1 || e.Lease != 1001 || !e.Expires.Equal(want) {
-		t.Errorf("%+v of %s", e, a.Body)
+	if e.Key != "k\xff" || string(e.Value) != "\x00<&>\u2028" {
+		t.Errorf("the decoded entry is %q=%q, want %q=%q", e.Key, e.Value, "k\xff", "\x00<&>\u2028")
+	}
+	if e.CreateRevision != 1 || e.ModRevision != 1 || e.Version != 1 {
+		t.Errorf("the decoded entry has create revision %d, mod revision %d and version %d, want 1 for each",
+			e.CreateRevision, e.ModRevision, e.Version)
+	}
+	if want := time.UnixMilli(1 + 60_000); e.Lease != 1001 || !e.Expires.Equal(want) {
+		t.Errorf("the decoded entry has lease %d until %v, want 1001 until %v", e.Lease, e.Expires, want)
 	}
 }
 
@@ -326,7 +341,8 @@ func FuzzETags(f *testing.F) {
 			p, err := parseETags(header, strings.Split(text, "\n"), write)
 			if err != nil {
 				if !errors.Is(err, errs.BadRequest) || p.Kind != kv.CheckNothing || p.Revisions != nil {
-					t.Fatalf("%q: %v, %+v", text, err, p)
+					t.Fatalf("parsing %s: %q returns %+v, %v; want no condition and a bad request",
+						header, text, p, err)
 				}
 				continue
 			}
@@ -340,9 +356,12 @@ func FuzzETags(f *testing.F) {
 					t.Fatalf("%q does not contain revision %d", text, revision)
 				}
 			}
-			if len(p.Revisions) > strings.Count(text, `"`)/2 ||
-				(p.Kind == kv.CheckExists || p.Kind == kv.CheckAbsent) != (strings.TrimSpace(text) == "*") {
-				t.Fatalf("%q: %+v", text, p)
+			if quoted := strings.Count(text, `"`) / 2; len(p.Revisions) > quoted {
+				t.Fatalf("%s: %q is parsed as the revisions %v, want at most %d", header, text, p.Revisions, quoted)
+			}
+			checksExistence := p.Kind == kv.CheckExists || p.Kind == kv.CheckAbsent
+			if checksExistence != (strings.TrimSpace(text) == "*") {
+				t.Fatalf("%s: %q is parsed as %+v, want an existence check exactly for *", header, text, p)
 			}
 		}
 	})

@@ -201,7 +201,8 @@ func TestListErrors(t *testing.T) {
 		a := askJSON(t, h, "GET", "/v1/kv?"+row.query, "", row.status, nil)
 		p := problemOf(t, a)
 		if p.Code != row.code || !strings.Contains(p.Detail, row.detail) || p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s: %s", row.query, a.Body)
+			t.Errorf("the list %s fails with %s, want %s, not_applied and the detail %q",
+				row.query, a.Body, row.code, row.detail)
 		}
 		if a.Header.Get("Link") != "" {
 			t.Errorf("%s: an error with a Link", row.query)
@@ -213,8 +214,8 @@ func TestListErrors(t *testing.T) {
 	// These options may change from page to page.
 	var rest api.List
 	askJSON(t, h, "GET", "/v1/kv?limit=3&timeout=1s&consistency=stale&revision=4&after="+next, "", 200, &rest)
-	if got := pageText(&rest); got != `r4 n4 "b"="v:b" "c"="v:c" "d"="v:d"` {
-		t.Error(got)
+	if got, want := pageText(&rest), `r4 n4 "b"="v:b" "c"="v:c" "d"="v:d"`; got != want {
+		t.Errorf("the second page with other options is %s, want %s", got, want)
 	}
 }
 
@@ -229,7 +230,7 @@ func TestCursorOfMemberAhead(t *testing.T) {
 		synctest.Wait()
 		fill(b, "c")
 		if a := <-done; a.Status != 200 || !strings.Contains(a.Body, `"key":"c"`) {
-			t.Errorf("%d %s", a.Status, a.Body)
+			t.Errorf("the page for a cursor of a later revision is %d %s, want 200 with the key c", a.Status, a.Body)
 		}
 	})
 }
@@ -243,7 +244,8 @@ func TestListCompacted(t *testing.T) {
 	for _, query := range []string{"after=" + page.Next, "revision=1", "revision=1&count", "revision=1&delimiter=/"} {
 		a := askJSON(t, h, "GET", "/v1/kv?"+query, "", 410, nil)
 		if p := problemOf(t, a); p.Code != api.CodeRevisionCompacted || p.CompactRevision < 2 {
-			t.Errorf("%s: %s", query, a.Body)
+			t.Errorf("the list %s fails with %s, want %s with a compact_revision of at least 2",
+				query, a.Body, api.CodeRevisionCompacted)
 		}
 	}
 }
@@ -282,17 +284,22 @@ func TestLinkQuery(t *testing.T) {
 		h.ServeHTTP(w, r)
 		var page api.List
 		if err := json.Unmarshal(w.Body.Bytes(), &page); err != nil || w.Code != 200 || len(page.Items) != 1 {
-			t.Fatalf("%s: %d %s", target, w.Code, w.Body)
+			t.Fatalf("GET %s returns %d %s (decoding error: %v), want 200 with one item", target, w.Code, w.Body, err)
 		}
 		seen = append(seen, page.Items[0].Key[len(page.Items[0].Key)-1:])
 		target = linkOf(t, rawhttp.Response{Header: w.Header()})
-		if target != "" && (!strings.Contains(target, "&reverse=&") || !strings.Contains(target, "min_revision=1") ||
-			strings.Count(target, "after=") != 1) {
-			t.Errorf("Link %s", target)
+		if target == "" {
+			break
+		}
+		if !strings.Contains(target, "&reverse=&") || !strings.Contains(target, "min_revision=1") {
+			t.Errorf("the link is %s, want it to keep reverse and min_revision=1", target)
+		}
+		if n := strings.Count(target, "after="); n != 1 {
+			t.Errorf("the link %s has %d cursors, want 1", target, n)
 		}
 	}
 	if !slices.Equal(seen, []string{"2", "1"}) {
-		t.Errorf("walked %q", seen)
+		t.Errorf("the keys of the walk end with %q, want 2 and then 1", seen)
 	}
 }
 
@@ -411,10 +418,11 @@ func TestWalk(t *testing.T) {
 			for _, p := range page.PrefixesB64 {
 				prefixes = append(prefixes, fmt.Sprintf("%q*", p))
 			}
-			if link := linkOf(t, a); page.Next == "" {
+			target = linkOf(t, a)
+			if page.Next == "" {
 				target = ""
-			} else if target = link; !strings.HasSuffix(link, "after="+page.Next) {
-				t.Fatalf("Link %s, next %s", link, page.Next)
+			} else if !strings.HasSuffix(target, "after="+page.Next) {
+				t.Fatalf("the link is %q, want it to end with after=%s", target, page.Next)
 			}
 			for range rapid.IntRange(0, 3).Draw(t, "writes between") {
 				write(later)
@@ -473,7 +481,7 @@ func TestDeleteRange(t *testing.T) {
 		fill(b, "a1", "a2", "b", "c")
 		a := ask(t, h, "DELETE", "/v1/kv?"+row.query, "", "Accept: application/json")
 		if a.Status != row.status {
-			t.Fatalf("%s: %d %s", row.query, a.Status, a.Body)
+			t.Fatalf("the delete with %q returns %d %s, want %d", row.query, a.Status, a.Body, row.status)
 		}
 		if row.status == 200 {
 			revision := int64(4)
@@ -481,13 +489,13 @@ func TestDeleteRange(t *testing.T) {
 				revision = 5 // one revision for all of them
 			}
 			if want := fmt.Sprintf(`{"deleted":%d,"revision":%d}`+"\n", row.deleted, revision); a.Body != want {
-				t.Errorf("%s: %s, want %s", row.query, a.Body, want)
+				t.Errorf("the delete with %q returns %s, want %s", row.query, a.Body, want)
 			}
-			if a.Header.Get("Kv-Revision") != strconv.FormatInt(revision, 10) {
-				t.Errorf("%s: headers %v", row.query, a.Header)
+			if got := a.Header.Get("Kv-Revision"); got != strconv.FormatInt(revision, 10) {
+				t.Errorf("Kv-Revision of the delete with %q is %q, want %d", row.query, got, revision)
 			}
 		} else if p := problemOf(t, a); !strings.Contains(p.Detail, row.detail) || p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s: %s", row.query, a.Body)
+			t.Errorf("the delete with %q fails with %s, want not_applied and %q", row.query, a.Body, row.detail)
 		}
 		var l api.List
 		askJSON(t, h, "GET", "/v1/kv?keys", "", 200, &l)
@@ -503,12 +511,24 @@ func TestDeleteRangeIdempotent(t *testing.T) {
 	first := ask(t, h, "DELETE", "/v1/kv?prefix=a", "", "Idempotency-Key: one")
 	fill(b, "a3")
 	again := ask(t, h, "DELETE", "/v1/kv?prefix=a&timeout=2s", "", "Idempotency-Key: one")
-	if first.Status != 200 || again.Status != 200 || first.Body != again.Body || first.Body != `{"deleted":2,"revision":4}`+"\n" {
-		t.Errorf("%d %s, then %d %s", first.Status, first.Body, again.Status, again.Body)
+	const result = `{"deleted":2,"revision":4}` + "\n"
+	if first.Status != 200 || first.Body != result {
+		t.Errorf("the first delete returns %d %s, want 200 %s", first.Status, first.Body, result)
 	}
-	if first.Header.Get("Kv-Idempotent-Replay") != "" || again.Header.Get("Kv-Idempotent-Replay") != "true" ||
-		first.Header.Get("Kv-Idempotency-Window") == "" || again.Header.Get("Kv-Revision") != "4" {
-		t.Errorf("%v, then %v", first.Header, again.Header)
+	if got := first.Header.Get("Kv-Idempotent-Replay"); got != "" {
+		t.Errorf("Kv-Idempotent-Replay of the first delete is %q, want none", got)
+	}
+	if first.Header.Get("Kv-Idempotency-Window") == "" {
+		t.Errorf("the first response has the headers %v, want Kv-Idempotency-Window among them", first.Header)
+	}
+	if again.Status != 200 || again.Body != result {
+		t.Errorf("the retry returns %d %s, want 200 %s", again.Status, again.Body, result)
+	}
+	if got := again.Header.Get("Kv-Idempotent-Replay"); got != "true" {
+		t.Errorf("Kv-Idempotent-Replay of the retry is %q, want true", got)
+	}
+	if got := again.Header.Get("Kv-Revision"); got != "4" {
+		t.Errorf("Kv-Revision of the retry is %q, want 4", got)
 	}
 	if other := ask(t, h, "DELETE", "/v1/kv?prefix=b", "", "Idempotency-Key: one"); other.Status != 422 {
 		t.Errorf("another request under the key: %d %s", other.Status, other.Body)
@@ -546,15 +566,17 @@ func TestHistory(t *testing.T) {
 	} {
 		a := ask(t, h, "GET", row.target, "")
 		if want := `{"revision":8,"compact_revision":0,"items":[` + row.want + "]}\n"; a.Status != 200 || a.Body != want {
-			t.Errorf("%s: %d\n%swant\n%s", row.target, a.Status, a.Body, want)
+			t.Errorf("GET %s returns %d\n%swant 200\n%s", row.target, a.Status, a.Body, want)
 		}
 		if a.Header.Get("Kv-Revision") != "8" || a.Header.Get("Content-Type") != "application/json" ||
 			a.Header.Get("Content-Length") != strconv.Itoa(len(a.Body)) {
-			t.Errorf("%s: %v", row.target, a.Header)
+			t.Errorf("GET %s has the headers %v, want revision 8 and %d bytes of application/json",
+				row.target, a.Header, len(a.Body))
 		}
 		head := ask(t, h, "HEAD", row.target, "")
 		if head.Status != 200 || head.Body != "" || !maps.EqualFunc(head.Header, a.Header, slices.Equal) {
-			t.Errorf("HEAD %s: %d %v, GET %v", row.target, head.Status, head.Header, a.Header)
+			t.Errorf("HEAD %s returns %d %v %q, want 200 with the headers of GET, %v, and no body",
+				row.target, head.Status, head.Header, head.Body, a.Header)
 		}
 	}
 	for target, status := range map[string]int{
@@ -562,7 +584,7 @@ func TestHistory(t *testing.T) {
 		"/v1/kv/k?history=2&revision=3": 400, "/k?history=2": 400,
 	} {
 		if a := ask(t, h, "GET", target, ""); a.Status != status {
-			t.Errorf("%s: %d %s", target, a.Status, a.Body)
+			t.Errorf("GET %s returns %d %s, want %d", target, a.Status, a.Body, status)
 		}
 	}
 	empty, _ := newReferenceAPI(t, testLimits())
@@ -585,26 +607,30 @@ func TestHistoryAfterCompaction(t *testing.T) {
 		a := ask(t, h, "GET", "/v1/kv/"+key+"?history=10", "")
 		if want == nil {
 			if a.Status != 404 {
-				t.Errorf("%s: %d %s", key, a.Status, a.Body)
+				t.Errorf("the history of the key %q returns %d %s, want 404", key, a.Status, a.Body)
 			}
 			continue
 		}
 		var l api.History
-		if err := json.Unmarshal([]byte(a.Body), &l); err != nil || a.Status != 200 || l.CompactRevision < 4 {
-			t.Fatalf("%s: %d %s: %v", key, a.Status, a.Body, err)
+		if err := json.Unmarshal([]byte(a.Body), &l); err != nil {
+			t.Fatalf("could not decode the history of the key %q, %d %s: %v", key, a.Status, a.Body, err)
+		}
+		if a.Status != 200 || l.CompactRevision < 4 {
+			t.Fatalf("the history of the key %q returns %d %s, want 200 with a compact_revision of at least 4",
+				key, a.Status, a.Body)
 		}
 		var got []string
 		for i := range l.Items {
 			got = append(got, string(l.Items[i].Value))
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("%s: %q, want %q", key, got, want)
+			t.Errorf("the history of the key %q has the values %q, want %q", key, got, want)
 		}
 	}
 	var l api.History
 	askJSON(t, h, "GET", "/v1/kv/changed?history=1", "", 200, &l)
 	if len(l.Items) != 1 || string(l.Items[0].Value) != "new" {
-		t.Errorf("limited to one: %+v", l.Items)
+		t.Errorf("a history limited to one version is %+v, want only the value new", l.Items)
 	}
 }
 
@@ -631,7 +657,8 @@ func TestListWaits(t *testing.T) {
 	for _, target := range []string{"/v1/kv", "/v1/kv?count", "/v1/kv/a?history=1"} {
 		a := askJSON(t, h, "GET", target, "", 503, nil)
 		if p := problemOf(t, a); p.Code != api.CodeNoLeader || a.Header.Get("Kv-Revision") != "" {
-			t.Errorf("%s: %s", target, a.Body)
+			t.Errorf("GET %s without a leader fails with %s and Kv-Revision %q, want %s and no revision",
+				target, a.Body, a.Header.Get("Kv-Revision"), api.CodeNoLeader)
 		}
 	}
 	b.Unconfirmed = nil
@@ -665,9 +692,11 @@ func TestPageHoldsNoSlot(t *testing.T) {
 
 func TestRangeMethods(t *testing.T) {
 	h, _ := newReferenceAPI(t, testLimits())
+	const allow = "GET, HEAD, POST, DELETE"
 	for method, status := range map[string]int{"PUT": 405, "PATCH": 405, "OPTIONS": 200} {
-		if a := ask(t, h, method, "/v1/kv", "x"); a.Status != status || a.Header.Get("Allow") != "GET, HEAD, POST, DELETE" {
-			t.Errorf("%s: %d %v", method, a.Status, a.Header)
+		if a := ask(t, h, method, "/v1/kv", "x"); a.Status != status || a.Header.Get("Allow") != allow {
+			t.Errorf("%s /v1/kv returns %d with Allow %q, want %d with %q",
+				method, a.Status, a.Header.Get("Allow"), status, allow)
 		}
 	}
 }

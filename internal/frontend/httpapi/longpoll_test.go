@@ -65,10 +65,12 @@ func TestLongPoll(t *testing.T) {
 					row.do(b)
 				}
 				a := c.Response("GET")
-				if took := time.Since(start); a.Status != row.status || took != row.took || row.revised != "" &&
-					a.Header.Get("Kv-Revision") != row.revised {
-					t.Errorf("%d after %v at revision %s, want %d after %v at %s", a.Status, took, a.Header.Get("Kv-Revision"),
-						row.status, row.took, row.revised)
+				if took := time.Since(start); a.Status != row.status || took != row.took {
+					t.Errorf("the long poll returns %d after %v, want %d after %v",
+						a.Status, took, row.status, row.took)
+				}
+				if got := a.Header.Get("Kv-Revision"); row.revised != "" && got != row.revised {
+					t.Errorf("Kv-Revision is %q, want %s", got, row.revised)
 				}
 				if n := int64(b.Hub.Len()) + h.metrics.watchers.Load(); n != 0 {
 					t.Errorf("%d watchers are left", n)
@@ -88,13 +90,15 @@ func TestLongPollForCreation(t *testing.T) {
 		b.do(put("k", "here"))
 		a := c.Response("GET")
 		if a.Status != 200 || a.Header.Get("ETag") != `"1"` || !strings.Contains(a.Body, `"value":"here"`) {
-			t.Errorf("%d %v %s", a.Status, a.Header, a.Body)
+			t.Errorf(`the long poll returns %d with ETag %s and %s, want 200 with ETag "1" and the new value`,
+				a.Status, a.Header.Get("ETag"), a.Body)
 		}
 		b.do(del("k"))
 		start := time.Now()
 		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
 		if a := c.Response("GET"); a.Status != 404 || time.Since(start) != 5*time.Second {
-			t.Errorf("%d after %v", a.Status, time.Since(start))
+			t.Errorf("a long poll for a deleted key returns %d after %v, want 404 after 5s",
+				a.Status, time.Since(start))
 		}
 		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"7\"\r\nPrefer: wait=5\r\n\r\n")
 		start = time.Now()

@@ -51,9 +51,14 @@ func TestOpenAPIRoutes(t *testing.T) {
 			t.Errorf("api/openapi.json describes %s, which the server does not have", call)
 		}
 		delete(want, call)
-		if op.OperationID == "" || ids[op.OperationID] || op.Summary == "" || len(op.Tags) != 1 {
-			t.Errorf("%s: operationId %q, summary %q, tags %q: want a new id, a summary and one tag", call, op.OperationID,
-				op.Summary, op.Tags)
+		if op.OperationID == "" || ids[op.OperationID] {
+			t.Errorf("%s has the operationId %q, want one that is neither empty nor in use", call, op.OperationID)
+		}
+		if op.Summary == "" {
+			t.Errorf("%s has no summary, want one", call)
+		}
+		if len(op.Tags) != 1 {
+			t.Errorf("%s has the tags %q, want exactly one", call, op.Tags)
 		}
 		ids[op.OperationID] = true
 	}
@@ -181,12 +186,13 @@ func (p *optionProbe) detail(t *testing.T, h http.Handler, op *openapitest.Opera
 	}
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
-	var problem api.Error
-	if w.Code != http.StatusBadRequest || op.Method == http.MethodHead && w.Body.Len() == 0 {
+	bodyOmitted := op.Method == http.MethodHead && w.Body.Len() == 0
+	if w.Code != http.StatusBadRequest || bodyOmitted {
 		return ""
 	}
+	var problem api.Error
 	if err := json.Unmarshal(w.Body.Bytes(), &problem); err != nil {
-		t.Fatalf("%s %s: %v in %s", op.Method, target, err, w.Body)
+		t.Fatalf("could not decode the error %s of %s %s: %v", w.Body, op.Method, target, err)
 	}
 	return problem.Detail
 }
@@ -310,19 +316,22 @@ func TestOpenAPICodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := raw.Components.Schemas["Code"].Enum
-	if slices.Sort(got); !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
+	slices.Sort(got)
+	if !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
 		t.Errorf("the codes of the document are %q\nthose of package api %q", got, slices.Sorted(maps.Keys(want)))
 	}
 	outcomes := raw.Components.Schemas["Outcome"].Enum
-	if slices.Sort(outcomes); !slices.Equal(outcomes, slices.Sorted(maps.Values(apiConstants(t, "Outcome")))) {
-		t.Errorf("the outcomes of the document are %q", outcomes)
+	slices.Sort(outcomes)
+	if want := slices.Sorted(maps.Values(apiConstants(t, "Outcome"))); !slices.Equal(outcomes, want) {
+		t.Errorf("the outcomes of the document are %q, want those of package api, %q", outcomes, want)
 	}
 	// These codes mean that there is no operation, so no operation can list them.
 	covered := map[string]bool{string(api.CodeMethodNotAllowed): true, string(api.CodeUnsupported): true}
 	for name, r := range raw.Components.Responses {
 		p := r.Content[api.ProblemType].Schema.Properties
 		for _, code := range p.Code.Enum {
-			if covered[code] = true; want[code] != p.Status.Const {
+			covered[code] = true
+			if want[code] != p.Status.Const {
 				t.Errorf("response %s says status %d for %s, which is %d", name, p.Status.Const, code, want[code])
 			}
 		}
@@ -544,7 +553,8 @@ func TestOpenAPIRequests(t *testing.T) {
 		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), row.method, row.target, strings.NewReader(row.body)))
 		schema := d.Components.Schemas[row.schema]
 		if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), "nope") {
-			t.Errorf("%s %s %s: %d %s", row.method, row.target, row.body, w.Code, w.Body)
+			t.Errorf("%s %s %s returns %d %s, want 400 that names the unknown field",
+				row.method, row.target, row.body, w.Code, w.Body)
 		}
 		if schema.AllowMore == nil || *schema.AllowMore {
 			t.Errorf("the schema %s allows unknown fields, but the server does not", row.schema)
@@ -571,7 +581,7 @@ func TestOpenAPIRequests(t *testing.T) {
 	}
 	for _, l := range limits {
 		if l.got != l.want {
-			t.Errorf("%s: valid by the schema: %v, for the server: %v", l.name, l.got, l.want)
+			t.Errorf("the limit of %s in the schema is %v, want the server's limit, %v", l.name, l.got, l.want)
 		}
 	}
 }
@@ -592,7 +602,7 @@ func TestOpenAPIExamples(t *testing.T) {
 				err = d.Validate(c.Schema, text)
 			}
 			if err != nil {
-				t.Errorf("%s, %s: %v", where, media, err)
+				t.Errorf("the %s example of %s does not match its schema: %v", media, where, err)
 			}
 		}
 	}
@@ -608,7 +618,7 @@ func TestOpenAPIExamples(t *testing.T) {
 		}
 	}
 	if examples < 100 {
-		t.Errorf("only %d examples", examples)
+		t.Errorf("the document has %d JSON examples, want at least 100", examples)
 	}
 }
 
@@ -630,9 +640,15 @@ func TestOpenAPIServed(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodHead} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, "/v1/openapi.json", http.NoBody))
-		if w.Code != http.StatusOK || w.Header().Get("Content-Type") != "application/json" ||
-			w.Header().Get("Content-Length") != strconv.Itoa(len(api.OpenAPI)) || !bytes.Equal(w.Body.Bytes(), api.OpenAPI) {
-			t.Errorf("%s: %d %v, %d bytes", method, w.Code, w.Header(), w.Body.Len())
+		if media := w.Header().Get("Content-Type"); w.Code != http.StatusOK || media != "application/json" {
+			t.Errorf("%s returns %d with Content-Type %q, want 200 with application/json", method, w.Code, media)
+		}
+		if got := w.Header().Get("Content-Length"); got != strconv.Itoa(len(api.OpenAPI)) {
+			t.Errorf("Content-Length for %s is %q, want %d", method, got, len(api.OpenAPI))
+		}
+		if !bytes.Equal(w.Body.Bytes(), api.OpenAPI) {
+			t.Errorf("%s returns %d bytes that differ from the document, want its %d bytes",
+				method, w.Body.Len(), len(api.OpenAPI))
 		}
 	}
 }

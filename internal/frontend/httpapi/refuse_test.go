@@ -13,12 +13,12 @@ func TestChunkedRequestIsTheLast(t *testing.T) {
 	c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n" +
 		"DELETE /3 HTTP/1.1\r\nHost: h\r\n\r\n")
 	if a := c.Response("PUT"); a.Status != 204 || !a.Closes {
-		t.Errorf("%+v", a)
+		t.Errorf("the chunked put returns %d and closes the connection: %v, want 204 and true", a.Status, a.Closes)
 	}
 	if rest, err := c.Reader.ReadByte(); err == nil {
 		t.Errorf("the response continues with %q", rest)
 	}
 	if calls := h.takeCalls(); len(calls) != 1 {
-		t.Errorf("calls %q", calls)
+		t.Errorf("the backend received the calls %q, want only the put", calls)
 	}
 }

@@ -146,28 +146,36 @@ func TestPartialRestore(t *testing.T) {
 	}
 	for part, whole := range parts {
 		if _, err := backupfile.Verify(strings.NewReader(part)); !errors.Is(err, errs.Incomplete) {
-			t.Errorf("verify %d bytes: %v", len(part), err)
+			t.Errorf("verifying %d bytes of the backup returns %v, want %v", len(part), err, errs.Incomplete)
 		}
 		h, ref := newReferenceAPI(t, testLimits())
 		addr := serveTest(t, h)
 		p := problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true&atomic=true", "Accept: application/json\r\n", part))
 		if p.Code != api.CodeIncomplete || p.Outcome != api.OutcomeNotApplied || ref.Changes().Revision() != 0 {
-			t.Errorf("atomic, %d bytes: %+v", len(part), p)
+			t.Errorf("an atomic restore of %d bytes returns %+v at revision %d, want %s and not_applied at revision 0",
+				len(part), p, ref.Changes().Revision(), api.CodeIncomplete)
 		}
 		p = problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true", "Accept: application/json\r\n", part))
-		if p.Code != api.CodeIncomplete || p.Applied == nil || p.Applied.Put != int64(whole) ||
-			(p.Outcome == api.OutcomeApplied) != (whole > 0) {
-			t.Errorf("%d bytes, %d entries: %+v", len(part), whole, p)
+		if p.Code != api.CodeIncomplete {
+			t.Errorf("a restore of %d bytes fails with code %q, want %q", len(part), p.Code, api.CodeIncomplete)
+		}
+		if p.Applied == nil || p.Applied.Put != int64(whole) {
+			t.Errorf("a restore of %d bytes applied %+v, want %d puts", len(part), p.Applied, whole)
+		}
+		if (p.Outcome == api.OutcomeApplied) != (whole > 0) {
+			t.Errorf("a restore of %d bytes with %d entries has the outcome %q, want applied exactly if it has entries",
+				len(part), whole, p.Outcome)
 		}
 		if whole == 0 && ref.Changes().Revision() != 0 {
 			t.Errorf("%d bytes without an entry changed the store", len(part))
 		}
 		// Restoring the whole backup afterwards gives the same result as without the failure.
 		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
-			t.Errorf("after %d bytes: %s", len(part), a.Body)
+			t.Errorf("a full restore after one of %d bytes returns %d %s, want 200", len(part), a.Status, a.Body)
 		}
 		if s := ref.Clone(); s.Len() != 4 || s.Leases() != 3 {
-			t.Errorf("after %d bytes: %d leases for %s", len(part), s.Leases(), contents(ref))
+			t.Errorf("a full restore after one of %d bytes leaves %d leases for %s, want 3 leases for 4 keys",
+				len(part), s.Leases(), contents(ref))
 		}
 	}
 }
@@ -190,9 +198,15 @@ func TestVerifyBackup(t *testing.T) {
 		end(0, kv.MaxStoredRevision+1): "must not exceed",
 	} {
 		got, err := backupfile.Verify(strings.NewReader(backup))
-		if want == "" && (err != nil || !strings.HasSuffix(backup, end(int(got.Items), int(got.Revision)))) ||
-			want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
-			t.Errorf("%.60q: %+v, %v, want %q", backup, got, err, want)
+		switch {
+		case want != "":
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("verifying %.60q returns %v, want an error with %q", backup, err, want)
+			}
+		case err != nil:
+			t.Errorf("verifying %.60q returns %v, want no error", backup, err)
+		case !strings.HasSuffix(backup, end(int(got.Items), int(got.Revision))):
+			t.Errorf("verifying %.60q returns %+v, want the items and the revision of its last line", backup, got)
 		}
 		h, _ := newReferenceAPI(t, testLimits())
 		if a := ask(t, h, "POST", "/v1/kv?restore=true", backup); (a.Status == 200) != (want == "") {

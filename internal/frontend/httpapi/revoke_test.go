@@ -68,8 +68,11 @@ func TestRevokedCredentialsChangeNothing(t *testing.T) {
 			}
 			c := pipeServer(t, h)
 			c.Send(fmt.Sprintf("%s %s HTTP/1.1\r\nHost: h\r\n%sContent-Length: %d\r\n\r\n%s", method, target, header, len(body), body))
-			if a := c.Response(method); a.Status != http.StatusUnauthorized || b.hash() != want {
-				t.Errorf("%d %s", a.Status, a.Body)
+			if a := c.Response(method); a.Status != http.StatusUnauthorized {
+				t.Errorf("the request with revoked credentials returns %d %s, want 401", a.Status, a.Body)
+			}
+			if got := b.hash(); got != want {
+				t.Errorf("the hash of the store is %x, want %x as right after the revocation", got, want)
 			}
 		})
 	}
@@ -190,7 +193,7 @@ func TestLaggingMemberAcceptsNewRights(t *testing.T) {
 		addr := serveTest(t, h)
 		first := rawhttp.Exchange(t, addr, x.method, x.path, asApp+x.header, x.body)
 		if first.Status >= 300 {
-			t.Errorf("%s %s: %+v", x.method, x.path, first)
+			t.Errorf("%s %s with a new right returns %d %s, want success", x.method, x.path, first.Status, first.Body)
 		}
 		if x.header == "" {
 			continue
@@ -219,7 +222,7 @@ func TestReplaceRights(t *testing.T) {
 	} {
 		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, x.body)
 		if a.Status != x.status || !strings.Contains(a.Body, x.want) {
-			t.Errorf("%s: %+v", x.body, a)
+			t.Errorf("the update %s returns %d %s, want %d with %s", x.body, a.Status, a.Body, x.status, x.want)
 		}
 	}
 }

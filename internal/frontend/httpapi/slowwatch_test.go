@@ -226,7 +226,7 @@ func TestIdleStreamLives(t *testing.T) {
 		lines := bufio.NewReader(resp.Body)
 		for i := range 3 {
 			if line, err := lines.ReadString('\n'); err != nil {
-				t.Fatalf("message %d: %q, %v", i, line, err)
+				t.Fatalf("could not read message %d of the idle watch after %q: %v", i, line, err)
 			}
 			time.Sleep(10 * conns.WriteTimeout) // the watch is idle
 			b.do(put("a", "y"))
@@ -240,13 +240,15 @@ func TestIdleStreamLives(t *testing.T) {
 		start, all := time.Now(), 0
 		for buf := make([]byte, 1<<20); ; {
 			n, err := io.ReadFull(resp.Body, buf)
-			if all += n; err != nil {
+			all += n
+			if err != nil {
 				break
 			}
 			time.Sleep(5 * time.Second) // a slow reader
 		}
 		if all != 64<<20 || time.Since(start) < 10*conns.WriteTimeout {
-			t.Errorf("%d bytes within %v", all, time.Since(start))
+			t.Errorf("the slow reader got %d bytes in %v, want %d in at least %v",
+				all, time.Since(start), 64<<20, 10*conns.WriteTimeout)
 		}
 	})
 }

@@ -81,7 +81,8 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 		if used := a.limits.Memory.Streams.Used(); used < 2*streamBytes || app.resets.Load() > 0 {
 			t.Errorf("two requests reserve %d bytes; %d were reset", used, app.resets.Load())
 		}
-		if app.request(asApp); app.resets.Load() != 1 {
+		app.request(asApp)
+		if app.resets.Load() != 1 {
 			t.Errorf("%d requests above the limit were reset, want 1", app.resets.Load())
 		}
 		for range a.unidentified.Most {
@@ -93,7 +94,8 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 		if outsider.closed.Load() {
 			t.Error("a client within the limit was disconnected")
 		}
-		if newUnread(pipeServer(t, h)).request(""); !outsider.closed.Load() {
+		newUnread(pipeServer(t, h)).request("")
+		if !outsider.closed.Load() {
 			t.Error("the client with the oldest request without a token was not disconnected")
 		}
 		if app.closed.Load() {
@@ -123,7 +125,7 @@ func TestHTTP2Errors(t *testing.T) {
 	} {
 		resp, err := client.Do(requestTo(t, row.method, addr, row.target, row.body))
 		if err != nil {
-			t.Errorf("%s %s: %v", row.method, row.target, err)
+			t.Errorf("%s %s over HTTP/2 fails with %v, want the status %d", row.method, row.target, err, row.status)
 			continue
 		}
 		resp.Body.Close()

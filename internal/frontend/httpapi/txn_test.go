@@ -28,11 +28,12 @@ func TestTxnTTL(t *testing.T) {
 		a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{`+branch+`:[{"put":{"key":"k","value":"v","ttl":"30s"}}]}`)
 		var res api.TxnResult
 		if err := json.Unmarshal([]byte(a.Body), &res); err != nil || len(res.Results) != 1 {
-			t.Fatalf("%v: %d %s", err, a.Status, a.Body)
+			t.Fatalf("the transaction returns %d %s (decoding error: %v), want one result", a.Status, a.Body, err)
 		}
 		expires := res.Results[0].Put.Expires
 		if expires.Before(before.Add(30*time.Second)) || expires.After(time.Now().Add(30*time.Second)) {
-			t.Errorf("%s: expires %v", branch, expires)
+			t.Errorf("the key put in %s expires at %v, want 30s after the put; the test started at %v",
+				branch, expires, before)
 		}
 	}
 	ref.AdvanceClock(0)
@@ -262,10 +263,13 @@ func TestTxnReservesResult(t *testing.T) {
 					t.Errorf("%d after %v, want %d after %v: %.200s", a.Status, took, row.status, row.took, a.Body)
 				}
 				if applied := b.Changes().Revision() > keys; applied != (row.status == 200) {
-					t.Errorf("applied: %v", applied)
+					t.Errorf("the transaction was applied: %v, want %v", applied, row.status == 200)
 				}
-				if row.reserves && reserved < keys*entryBytes || !row.reserves && reserved != 0 {
-					t.Errorf("%d bytes were reserved when the transaction was proposed", reserved)
+				if row.reserves && reserved < keys*entryBytes {
+					t.Errorf("%d bytes were reserved at the proposal, want at least %d", reserved, keys*entryBytes)
+				}
+				if !row.reserves && reserved != 0 {
+					t.Errorf("%d bytes were reserved at the proposal, want 0", reserved)
 				}
 				if n := budget.Used() - others; n != 0 {
 					t.Errorf("%d bytes are still reserved", n)
@@ -391,7 +395,7 @@ func TestTxnReadsOneRevision(t *testing.T) {
 	addr := serveTest(t, newTestAPIOver(b, b.fake, testLimits()))
 	a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"get":{"key":"a"}},{"get":{"key":"b"}}]}`)
 	if a.Status != 200 || strings.Count(a.Body, `"value":"1"`) != 2 {
-		t.Errorf("%d %s", a.Status, a.Body)
+		t.Errorf("the transaction returns %d %s, want 200 with the value 1 for both keys", a.Status, a.Body)
 	}
 }
 

@@ -380,8 +380,11 @@ func TestUndoNeedsOnlyTheKeys(t *testing.T) {
 		for _, source := range []string{"", "&revision=2"} {
 			for _, method := range []string{"GET", "POST"} {
 				a := ask(t, h, method, "/v1/undo?"+query+source, "", "Authorization: Bearer ptn_app_s")
-				if a.Status != want || !json.Valid([]byte(a.Body)) && want == 200 {
-					t.Errorf("%s %s%s: %d %s", method, query, source, a.Status, a.Body)
+				if a.Status != want {
+					t.Errorf("%s /v1/undo?%s%s returns %d %s, want %d", method, query, source, a.Status, a.Body, want)
+				}
+				if want == 200 && !json.Valid([]byte(a.Body)) {
+					t.Errorf("%s /v1/undo?%s%s returns %s, want valid JSON", method, query, source, a.Body)
 				}
 			}
 		}

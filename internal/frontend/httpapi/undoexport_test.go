@@ -14,7 +14,7 @@ func exportPlan(t *testing.T, h http.Handler, query string) string {
 	t.Helper()
 	a := ask(t, h, "GET", "/v1/undo?"+query, "", strings.TrimSpace(asApp), "Accept: application/x-ndjson")
 	if a.Status != http.StatusOK {
-		t.Fatalf("%s: %d %s", query, a.Status, a.Body)
+		t.Fatalf("the export of the undo plan %s returns %d %s, want 200", query, a.Status, a.Body)
 	}
 	return a.Body
 }

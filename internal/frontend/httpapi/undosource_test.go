@@ -232,7 +232,7 @@ func TestUndoSkipsUnusableBackups(t *testing.T) {
 		spoil(&backups.all[1])
 		for _, query := range []string{"", "&revision=5", "&at=2026-01-02T14:00:25Z"} {
 			if got := backupChoice(t, h, "prefix=a/"+query); !strings.HasPrefix(got, "backup 3,") {
-				t.Errorf("%s, %s: %s", name, query, got)
+				t.Errorf("with one %s backup, the undo of prefix=a/%s chooses %q, want backup 3", name, query, got)
 			}
 		}
 		runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
@@ -273,7 +273,7 @@ func TestUndoDoesNotQuoteBackup(t *testing.T) {
 	backups.onOpen = func() { backups.all[1].content = backupOf("a/1=second", `{"b/secret":1}`) }
 	a := ask(t, h, "POST", "/v1/undo?prefix=a/&revision=4", "", strings.TrimSpace(asApp))
 	if a.Status != http.StatusInternalServerError || strings.Contains(a.Body, "secret") {
-		t.Errorf("%d %s", a.Status, a.Body)
+		t.Errorf("an undo from a damaged backup returns %d %s, want 500 without the key b/secret", a.Status, a.Body)
 	}
 }
 

@@ -67,8 +67,13 @@ func TestDeadlineReachesTheStore(t *testing.T) {
 func TestStoreRunsOutOfTime(t *testing.T) {
 	f := &fakeBackend{onGet: func(ctx context.Context) error { <-ctx.Done(); return fmt.Errorf("get: %w", ctx.Err()) }}
 	a := rawhttp.Exchange(t, serveTest(t, newTestAPI(f, testLimits())), "GET", "/k?timeout=10ms", "Accept: application/json\r\n", "")
-	if p := problemOf(t, a); a.Status != 504 || p.Code != api.CodeCommitTimeout || p.Outcome != api.OutcomeUnknown || p.Leader != 2 {
-		t.Errorf("%d %s", a.Status, a.Body)
+	p := problemOf(t, a)
+	if a.Status != 504 || p.Code != api.CodeCommitTimeout || p.Outcome != api.OutcomeUnknown {
+		t.Errorf("a read that times out returns %d %s, want 504, %s and an unknown outcome",
+			a.Status, a.Body, api.CodeCommitTimeout)
+	}
+	if p.Leader != 2 {
+		t.Errorf("the error names the leader %d, want 2", p.Leader)
 	}
 }
 
@@ -88,23 +93,29 @@ func TestInFlightBound(t *testing.T) {
 		method, target, _ := strings.Cut(call, " ")
 		a := rawhttp.Exchange(t, addr, method, target, "Accept: application/json\r\n", "")
 		if p := problemOf(t, a); a.Status != 429 || p.Outcome != api.OutcomeNotApplied || a.Header.Get("Retry-After") != "1" {
-			t.Errorf("%s while full: %d %s", call, a.Status, a.Body)
+			t.Errorf("%s without a free slot returns %d %s with Retry-After %q, want 429 and not_applied with 1",
+				call, a.Status, a.Body, a.Header.Get("Retry-After"))
 		}
 	}
 	for _, target := range []string{"/livez", "/readyz", "/metrics", "/v1/status", "/v1/members"} {
 		a := rawhttp.Exchange(t, addr, "GET", target, "", "")
-		if a.Status != 200 || target == "/metrics" && !strings.Contains(a.Body, "pontoon_http_requests_in_flight 2\n") {
-			t.Errorf("%s while full: %d %s", target, a.Status, a.Body)
+		if a.Status != 200 {
+			t.Errorf("GET %s without a free slot returns %d %s, want 200", target, a.Status, a.Body)
+		}
+		const gauge = "pontoon_http_requests_in_flight 2\n"
+		if target == "/metrics" && !strings.Contains(a.Body, gauge) {
+			t.Errorf("the metrics are\n%swant them to contain %q", a.Body, gauge)
 		}
 	}
 	close(leave)
 	for _, c := range waiting {
 		if a := c.Response("PUT"); a.Status != 204 {
-			t.Errorf("a write that was waiting: %d", a.Status)
+			t.Errorf("a write that was waiting returns %d, want 204", a.Status)
 		}
 	}
 	if a := rawhttp.Exchange(t, addr, "PUT", "/k", "", "v"); a.Status != 204 || h.inFlight.Load() != 0 {
-		t.Errorf("after: status %d, %d in flight", a.Status, h.inFlight.Load())
+		t.Errorf("a later write returns %d and leaves %d requests in flight, want 204 and 0",
+			a.Status, h.inFlight.Load())
 	}
 }
 
@@ -192,7 +203,7 @@ func TestHalfClosedClientGetsResponse(t *testing.T) {
 		<-entered
 		c.Conn.(*net.TCPConn).CloseWrite()
 		if a := c.Response("PUT"); a.Status != 204 {
-			t.Errorf("%s: %d %s", query, a.Status, a.Body)
+			t.Errorf("PUT /k%s from a half-closed client returns %d %s, want 204", query, a.Status, a.Body)
 		}
 	}
 }
@@ -251,7 +262,7 @@ func TestImportReadHasOwnDeadline(t *testing.T) {
 		time.Sleep(testLimits().DefaultTimeout + time.Second) // the body arrives after the default timeout
 		c.Send("\n")
 		if a := c.Response("POST"); a.Status != 200 {
-			t.Errorf("%d %s", a.Status, a.Body)
+			t.Errorf("an import whose body arrives late returns %d %s, want 200", a.Status, a.Body)
 		}
 	})
 }

@@ -115,7 +115,7 @@ func (w *watchReader) next() (frame, bool) {
 		w.t.Fatalf("the stream failed: %v", err)
 	}
 	if err := json.Unmarshal([]byte(f.data), &f.Change); err != nil {
-		w.t.Fatalf("%v in %.200q", err, f.data)
+		w.t.Fatalf("could not decode the message %.200q: %v", f.data, err)
 	}
 	var encoded strings.Builder
 	encoder := json.NewEncoder(&encoded)
@@ -130,8 +130,14 @@ func (w *watchReader) next() (frame, bool) {
 	if kind == "" {
 		kind = "change"
 	}
-	if f.event != kind || f.hasID != (!f.More && !f.Compacted) || f.hasID && f.id != strconv.FormatInt(f.Revision, 10) {
-		w.t.Fatalf("event %q with id %q for %s", f.event, f.id, f.data)
+	if f.event != kind {
+		w.t.Fatalf("the event type is %q, want %q for %s", f.event, kind, f.data)
+	}
+	if resumable := !f.More && !f.Compacted; f.hasID != resumable {
+		w.t.Fatalf("the event has an ID: %v, want %v for %s", f.hasID, resumable, f.data)
+	}
+	if f.hasID && f.id != strconv.FormatInt(f.Revision, 10) {
+		w.t.Fatalf("the event ID is %q, want the revision %d of %s", f.id, f.Revision, f.data)
 	}
 	return f, true
 }
@@ -250,15 +256,20 @@ func TestWatchRequestErrors(t *testing.T) {
 		if row.code == "" {
 			continue
 		}
-		if p := problemOf(t, a); p.Code != row.code || !strings.Contains(a.Body, row.text) || row.method == "GET" &&
-			row.status < 500 && p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s %s %q: %s", row.method, row.query, row.headers, a.Body)
+		p := problemOf(t, a)
+		if p.Code != row.code || !strings.Contains(a.Body, row.text) {
+			t.Errorf("%s %s %q fails with %s, want %s with %q",
+				row.method, row.query, row.headers, a.Body, row.code, row.text)
+		}
+		rejectedWatch := row.method == "GET" && row.status < 500
+		if rejectedWatch && p.Outcome != api.OutcomeNotApplied {
+			t.Errorf("GET %s %q has the outcome %q, want %q", row.query, row.headers, p.Outcome, api.OutcomeNotApplied)
 		}
 	}
 	readWatch(t, rawhttp.Dial(t, addr), "?initial"+strings.Repeat("&key=a", maxWatchTerms), "").want("2: put a=2 [initial]")
 	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from=9", asSSE, ""); a.Status != 400 ||
 		a.Header.Get("Content-Type") != "text/plain; charset=utf-8" {
-		t.Errorf("an error for a browser: %d %v", a.Status, a.Header)
+		t.Errorf("the error for a browser is %d with the headers %v, want 400 as plain text", a.Status, a.Header)
 	}
 }
 
@@ -436,15 +447,18 @@ func TestWatchFromCompacted(t *testing.T) {
 	}
 	a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from="+strconv.FormatInt(compacted, 10), "Accept: application/json\r\n", "")
 	if p := problemOf(t, a); a.Status != 410 || p.Code != api.CodeRevisionCompacted || p.CompactRevision != compacted {
-		t.Errorf("%d %s", a.Status, a.Body)
+		t.Errorf("a watch from a compacted revision returns %d %s, want 410 %s with compact_revision %d",
+			a.Status, a.Body, api.CodeRevisionCompacted, compacted)
 	}
 	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from=1", "", ""); a.Status != 410 ||
 		!strings.HasSuffix(a.Body, fmt.Sprintf("\ncompact_revision: %d\n", compacted)) {
-		t.Errorf("%d %s", a.Status, a.Body)
+		t.Errorf("the error as plain text is %d %q, want 410 that ends with compact_revision: %d",
+			a.Status, a.Body, compacted)
 	}
 	w := readWatch(t, rawhttp.Dial(t, addr), "?key=large&from="+strconv.FormatInt(compacted+1, 10), "")
 	if f, ok := w.next(); !ok || f.Revision != compacted+1 {
-		t.Errorf("the first revision that is kept: %d, %v", f.Revision, ok)
+		t.Errorf("the first message after the compacted revision has revision %d (received: %v), want %d",
+			f.Revision, ok, compacted+1)
 	}
 }
 
@@ -502,12 +516,19 @@ func TestWatchInitialInParts(t *testing.T) {
 		last := ""
 		for part := 0; ; part++ {
 			f, ok := w.next()
-			if !ok || !f.Initial || f.Revision != revision || len(f.Events) == 0 || len(f.Events) > initialEntries {
-				t.Fatalf("part %d: %v %.100q", part, ok, f.data)
+			if !ok {
+				t.Fatalf("the stream ended before part %d, want the whole list", part)
+			}
+			if !f.Initial || f.Revision != revision {
+				t.Fatalf("part %d has initial %v and revision %d, want true and %d",
+					part, f.Initial, f.Revision, revision)
+			}
+			if len(f.Events) == 0 || len(f.Events) > initialEntries {
+				t.Fatalf("part %d has %d events, want between 1 and %d", part, len(f.Events), initialEntries)
 			}
 			for _, e := range f.Events {
 				if e.Entry.Key <= last || e.Type != api.EventPut || e.Prev != nil {
-					t.Fatalf("%+v after %q", e, last)
+					t.Fatalf("the event after the key %q is %+v, want a put of a later key without prev", last, e)
 				}
 				last = e.Entry.Key
 				got[e.Entry.Key] = string(e.Entry.Value)
@@ -527,7 +548,7 @@ func TestWatchInitialInParts(t *testing.T) {
 		}
 		for key := range want {
 			if got[key] != want[key] {
-				t.Errorf("%s: %.20q, want %.20q", key, got[key], want[key])
+				t.Errorf("the initial value of %s is %.20q, want %.20q", key, got[key], want[key])
 			}
 		}
 		if len(got) != len(want) {
