@@ -235,8 +235,13 @@ func TestDecodeBatchReusesMemory(t *testing.T) {
 	if err := DecodeBatch(encode(Batch{Commands: []Command{put("a", "1")}}), &b); err != nil {
 		t.Fatal(err)
 	}
-	if len(b.Commands) != 1 || &b.Commands[0] != array || b.Member != 0 || b.Seq != 0 {
-		t.Errorf("got %+v", b)
+	if len(b.Commands) != 1 {
+		t.Errorf("the second batch has %d commands, want 1", len(b.Commands))
+	} else if &b.Commands[0] != array {
+		t.Error("the second batch has a new array of commands, want the first batch's array")
+	}
+	if b.Member != 0 || b.Seq != 0 {
+		t.Errorf("the second batch has member %d and sequence number %d, want 0 for both", b.Member, b.Seq)
 	}
 	for i, c := range b.Commands[1:cap(b.Commands)] {
 		if !reflect.DeepEqual(c, Command{}) {
@@ -249,14 +254,14 @@ func TestDecodeBatchReusesMemory(t *testing.T) {
 	}
 	b.Commands = b.Commands[:0]
 	if err := DecodeBatch(encode(goldenBatch()), &b); err != nil || !reflect.DeepEqual(b, goldenBatch()) {
-		t.Errorf("got %+v, %v", b, err)
+		t.Errorf("decoding into a shortened slice returned %+v and error %v, want %+v", b, err, goldenBatch())
 	}
 	data := encode(goldenBatch())
 	if allocs := testing.AllocsPerRun(10, func() { DecodeBatch(data, &b) }); allocs > 5 {
-		t.Errorf("%v allocations to decode 5 keys again", allocs)
+		t.Errorf("decoding 5 keys again takes %v allocations, want at most 5", allocs)
 	}
 	if err := DecodeBatch(data[:len(data)-1], &b); err == nil || len(b.Commands) != 0 {
-		t.Errorf("after an error: %d commands, %v", len(b.Commands), err)
+		t.Errorf("a truncated batch has %d commands and error %v, want an error and no commands", len(b.Commands), err)
 	}
 }
 

@@ -19,20 +19,26 @@ func TestHistoryTrimsWholeRevisions(t *testing.T) {
 	apply(t, s, then(opPut("a", "2"), opPut("c", "2"))) // revision 3: four events, so revision 1 is dropped
 	apply(t, s, put("d", "1"))                          // revision 4: four events again, revision 2 is dropped
 	if got := s.History().Compacted(); got != 2 {
-		t.Errorf("compacted %d", got)
+		t.Errorf("at revision 4, the history is compacted through revision %d, want 2", got)
 	}
 	apply(t, s, put("e", "1")) // revision 5: revision 3 is dropped, with both events
-	if got := fmt.Sprint(events(s, 0)); got != "[4 put d=1 v1 c4 5 put e=1 v1 c5]" || s.History().Compacted() != 3 {
-		t.Error(got)
+	if got, want := fmt.Sprint(events(s, 0)), "[4 put d=1 v1 c4 5 put e=1 v1 c5]"; got != want {
+		t.Errorf("at revision 5, the events are %s, want %s", got, want)
+	}
+	if got := s.History().Compacted(); got != 3 {
+		t.Errorf("at revision 5, the history is compacted through revision %d, want 3", got)
 	}
 	// A revision that exceeds the limit alone leaves an empty history.
 	apply(t, s, Command{Op: OpDeleteRange})
-	if got := events(s, 0); got != nil || s.History().Compacted() != 6 || s.History().Revision() != 6 {
-		t.Errorf("%s, %+v", got, s.History())
+	if got := events(s, 0); got != nil {
+		t.Errorf("after an oversized revision, the events are %s, want none", got)
+	}
+	if h := s.History(); h.Compacted() != 6 || h.Revision() != 6 {
+		t.Errorf("the empty history is compacted through revision %d of %d, want 6 of 6", h.Compacted(), h.Revision())
 	}
 	apply(t, s, put("a", ""))
-	if got := fmt.Sprint(events(s, 0)); got != "[7 put a= v1 c7]" {
-		t.Error(got)
+	if got, want := fmt.Sprint(events(s, 0)), "[7 put a= v1 c7]"; got != want {
+		t.Errorf("at revision 7, the events are %s, want %s", got, want)
 	}
 }
 
@@ -150,7 +156,8 @@ func TestChanges(t *testing.T) {
 	apply(t, s, then(opPut("b", "2"), opDel(record.SingleKey("a")), opPut("d", "2"), opDel(record.SingleKey("c"))))
 	show := func(c history.Changes) (text string) {
 		for e := range c.Events() {
-			if text += e.Entry.Key; e.Deleted {
+			text += e.Entry.Key
+			if e.Deleted {
 				text += "-"
 			}
 		}
@@ -168,13 +175,14 @@ func TestChanges(t *testing.T) {
 			{c.In(between("c", "b")), ""}, {c.In(between("", "a")), ""},
 		} {
 			if got := show(row.c); got != row.want {
-				t.Errorf("got %s, want %s", got, row.want)
+				t.Errorf("the selected changes of revision 4 are %q, want %q", got, row.want)
 			}
 		}
 	}
 	for c := range s.History().Revisions(3) {
 		if puts, deletes := c.Split(); puts.Len() != 1 || deletes.Len() != 0 || c.Revision() != 3 {
-			t.Errorf("revision %d has %d puts and %d deletes", c.Revision(), puts.Len(), deletes.Len())
+			t.Errorf("revision %d has %d puts and %d deletes, want revision 3 with 1 put and no deletes",
+				c.Revision(), puts.Len(), deletes.Len())
 		}
 		break
 	}
@@ -188,8 +196,8 @@ func TestKeyEvents(t *testing.T) {
 		got = append(got, fmt.Sprintf("%d %v %s", e.Revision, e.Deleted, e.Entry.Value))
 		return len(got) < 3
 	})
-	if fmt.Sprint(got) != "[5 false 3 4 true  3 false 2]" {
-		t.Errorf("%q", got)
+	if want := "[5 false 3 4 true  3 false 2]"; fmt.Sprint(got) != want {
+		t.Errorf("the last three events of key a (revision, deleted, value) are %v, want %s", got, want)
 	}
 }
 
@@ -272,7 +280,8 @@ func TestListPages(t *testing.T) {
 				for _, e := range p.Items {
 					line += e.Key + " "
 					if tt.q.KeysOnly != (e.Value == nil) {
-						t.Errorf("%+v", e)
+						t.Errorf("key %q has the value %#v with KeysOnly=%v, want nil if and only if KeysOnly",
+							e.Key, e.Value, tt.q.KeysOnly)
 					}
 				}
 				if p.Prefixes != nil {
@@ -286,7 +295,7 @@ func TestListPages(t *testing.T) {
 				tt.q.After, tt.q.AfterIsPrefix = p.Last, p.LastIsPrefix
 			}
 			if !slices.Equal(got, tt.want) {
-				t.Errorf("\n got %q\nwant %q", got, tt.want)
+				t.Errorf("the pages are\n%q\nwant\n%q", got, tt.want)
 			}
 		})
 	}
@@ -311,12 +320,19 @@ func TestViewPrepareStops(t *testing.T) {
 			}
 			return nil
 		})
-		if wantErr := after < 3; (err != nil) != wantErr || wantErr && asked != after+1 || v.ready == wantErr {
-			t.Errorf("stop was called %d times and returned an error after %d: %v", asked, after, err)
+		wantErr := after < 3
+		if (err != nil) != wantErr {
+			t.Errorf("with a stop after %d calls, Prepare returned %v, want an error: %v", after, err, wantErr)
+		}
+		if wantErr && asked != after+1 {
+			t.Errorf("with a stop after %d calls, Prepare made %d calls, want %d", after, asked, after+1)
+		}
+		if v.ready == wantErr {
+			t.Errorf("with a stop after %d calls, ready is %v, want %v", after, v.ready, !wantErr)
 		}
 	}
 	if n := v.Count(record.Span{}); n != 1 {
-		t.Errorf("%d keys", n)
+		t.Errorf("the view of revision 1 has %d keys, want 1", n)
 	}
 }
 
@@ -378,7 +394,8 @@ func TestArchiveReadsLikeList(t *testing.T) {
 			}
 		}
 		for c := range h.Revisions(from) {
-			if fmt.Fprintln(&text, slices.Collect(c.Events())); c.Revision() >= from+int64(limit) {
+			fmt.Fprintln(&text, slices.Collect(c.Events()))
+			if c.Revision() >= from+int64(limit) {
 				break
 			}
 		}

@@ -96,7 +96,7 @@ func TestIdempotencyClasses(t *testing.T) {
 		for i := range n {
 			r := apply(t, s, idempotent(fmt.Sprint("id", i), c))[0]
 			if r.Refused != NotRefused && r.Refused != RefusedTooManyResults {
-				t.Fatalf("%+v", r)
+				t.Fatalf("command %d has refusal %d, want none or RefusedTooManyResults", i, r.Refused)
 			}
 			got = append(got, fmt.Sprint(r.Window, r.Refused))
 		}
@@ -106,30 +106,35 @@ func TestIdempotencyClasses(t *testing.T) {
 	s.idempotency.maxResults = 8
 	want := "[10m0s 0 10m0s 0 10m0s 0 10m0s 0 1m0s 0 1m0s 0 10s 0 10s 0 0s 6 0s 6]"
 	if got := fmt.Sprint(windows(s, 10, del("none"))); got != want {
-		t.Errorf("limit for results: %s", got)
+		t.Errorf("with a limit on results, the windows and refusals are %s, want %s", got, want)
 	}
 	// The results with the shortest time are dropped first, and make space for new ones.
 	apply(t, s, advanceClock(0, 0, s.Applied()))
 	apply(t, s, advanceClock(10_000, 0, s.Applied()))
 	if r := apply(t, s, idempotent("new", del("none")))[0]; s.StoredResults() != 7 || r.Window != 10*time.Second {
-		t.Errorf("%d results, %+v", s.StoredResults(), r)
+		t.Errorf("after 10s, %d results are stored and a new one has a window of %v, want 7 and 10s",
+			s.StoredResults(), r.Window)
 	}
 
 	s = NewState()
 	s.idempotency.maxBytes = 4 * int64(len("id0")+len(encodeResult(&Result{})))
-	if got := fmt.Sprint(windows(s, 5, del("none"))); got != "[10m0s 0 10m0s 0 1m0s 0 10s 0 0s 6]" {
-		t.Errorf("limit for bytes: %s", got)
+	want = "[10m0s 0 10m0s 0 1m0s 0 10s 0 0s 6]"
+	if got := fmt.Sprint(windows(s, 5, del("none"))); got != want {
+		t.Errorf("with a limit on bytes, the windows and refusals are %s, want %s", got, want)
 	}
 
 	s = NewState()
 	s.idempotency.maxResults = 1
 	apply(t, s, idempotent("id", put("a", "1")))
 	hash := s.Hash()
-	if r := apply(t, s, idempotent("id2", put("a", "2")))[0]; r.Refused != RefusedTooManyResults || s.Hash() != hash {
-		t.Errorf("full: %+v", r)
+	if r := apply(t, s, idempotent("id2", put("a", "2")))[0]; r.Refused != RefusedTooManyResults {
+		t.Errorf("at the limit, a new command returned %+v, want RefusedTooManyResults", r)
+	}
+	if s.Hash() != hash {
+		t.Error("at the limit, a new command changed the state, want no effect")
 	}
 	if r := apply(t, s, idempotent("id", put("a", "1")))[0]; !r.Replayed {
-		t.Errorf("full, a retry: %+v", r)
+		t.Errorf("at the limit, a retry returned %+v, want a replayed result", r)
 	}
 }
 
@@ -174,7 +179,7 @@ func TestTombstonesAreBounded(t *testing.T) {
 
 func TestTombstoneIsStable(t *testing.T) {
 	// The first 8 bytes of SHA-256("abc"), from the test vectors of the standard.
-	if got := tombstoneHash("abc"); got != 0xba7816bf8f01cfea {
-		t.Errorf("%x", got)
+	if got, want := tombstoneHash("abc"), uint64(0xba7816bf8f01cfea); got != want {
+		t.Errorf("the tombstone hash of abc is %#x, want %#x", got, want)
 	}
 }

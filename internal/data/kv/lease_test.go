@@ -51,10 +51,10 @@ func TestLeaseLifecycle(t *testing.T) {
 	r := apply(t, s, grant(5*time.Second, 1000))[0]
 	want := Lease{ID: id, TTL: 5 * time.Second, Expires: 6000}
 	if r.Revision != 0 || !reflect.DeepEqual(r.Lease, &want) {
-		t.Fatalf("granted %+v", r)
+		t.Fatalf("the grant returned %+v at revision %d, want %+v at revision 0", r.Lease, r.Revision, want)
 	}
 	if r := apply(t, s, putLease("b", id), putLease("a", id))[0]; r.Entry.Lease != id || r.Entry.Expires != 6000 {
-		t.Errorf("put %+v", r.Entry)
+		t.Errorf("the put returned %+v, want lease %d and an expiry time of 6000", r.Entry, id)
 	}
 	want.Keys = 2
 	wantLease(t, s, want)
@@ -69,13 +69,13 @@ func TestLeaseLifecycle(t *testing.T) {
 	wantLease(t, s, want)
 	pending(t, s, false, 5700)
 	if e, _ := s.Get("a"); e.Expires != 8000 {
-		t.Errorf("entry %+v", e)
+		t.Errorf("after the lease has started, its key expires at %d, want 8000", e.Expires)
 	}
 
 	r = apply(t, s, Command{Op: OpKeepAlive, Lease: id, Wall: 4000})[0] // index 5
 	want.Deadline, want.Expires = 0, 9000
 	if r.Revision != 2 || !reflect.DeepEqual(r.Lease, &want) {
-		t.Errorf("renewed %+v", r.Lease)
+		t.Errorf("the renewal returned %+v at revision %d, want %+v at revision 2", r.Lease, r.Revision, want)
 	}
 	apply(t, s, advanceClock(5700, 5000, 4)) // too late for the old deadline, but proposed before the renewal was applied
 	wantLease(t, s, want)
@@ -84,25 +84,25 @@ func TestLeaseLifecycle(t *testing.T) {
 	wantLease(t, s, want)
 
 	if r := apply(t, s, advanceClock(10_999, 0, 9))[0]; r.Deleted != 0 || r.Revision != 2 {
-		t.Errorf("too early: %+v", r)
+		t.Errorf("an advance before the deadline deleted %d keys at revision %d, want 0 at 2", r.Deleted, r.Revision)
 	}
 	if r := apply(t, s, advanceClock(11_000, 0, 9))[0]; r.Deleted != 2 || r.Revision != 3 {
-		t.Errorf("ended: %+v", r)
+		t.Errorf("an advance to the deadline deleted %d keys at revision %d, want 2 at 3", r.Deleted, r.Revision)
 	}
-	if got := fmt.Sprint(events(s, 3)); got != "[3 delete a was  of 2 3 delete b was  of 1]" {
-		t.Error(got)
+	if got, want := fmt.Sprint(events(s, 3)), "[3 delete a was  of 2 3 delete b was  of 1]"; got != want {
+		t.Errorf("the events of the expiry are %s, want %s", got, want)
 	}
 	if s.Leases() != 0 || s.Len() != 0 {
-		t.Errorf("%d leases, %d keys", s.Leases(), s.Len())
+		t.Errorf("%d leases and %d keys remain after the expiry, want none", s.Leases(), s.Len())
 	}
 	pending(t, s, false, 0)
 	for _, c := range []Command{{Op: OpKeepAlive, Lease: id}, {Op: OpRevoke, Lease: id}, putLease("a", id)} {
 		if r := apply(t, s, c)[0]; r.Refused != RefusedNoLease || r.Revision != 3 {
-			t.Errorf("%+v", r)
+			t.Errorf("operation %v on the expired lease returned %+v, want RefusedNoLease at revision 3", c.Op, r)
 		}
 	}
 	if r := apply(t, s, grant(time.Second, 0))[0]; r.Lease.ID != id+1 {
-		t.Errorf("an ID was used again: %+v", r.Lease)
+		t.Errorf("the next lease has ID %d, want the unused ID %d", r.Lease.ID, id+1)
 	}
 }
 
@@ -181,17 +181,17 @@ func TestKeepAliveInMemory(t *testing.T) {
 		x.c.Op = OpKeepAlive
 		got, ok := s.KeepAliveInMemory(&x.c, 1, ahead)
 		if ok != x.want {
-			t.Errorf("%s: %v", name, ok)
+			t.Errorf("%s: KeepAliveInMemory reports %v, want %v", name, ok, x.want)
 		}
 		if want := apply(t, s.Clone(), x.c)[0]; ok && !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, want %+v", name, got, want)
+			t.Errorf("%s: the result in memory is %+v, want %+v as in the log", name, got, want)
 		}
 	}
 	for clock, want := range map[int64]bool{89_999: true, 90_000: false} { // a rare clock advance may be in flight
 		later := s.Clone()
 		apply(t, later, advanceInTerm(1, clock, 0))
 		if _, ok := later.KeepAliveInMemory(&Command{Op: OpKeepAlive, Lease: 5}, 1, ahead); ok != want {
-			t.Errorf("a TTL of 200 s, at %d ms: %v", clock, ok)
+			t.Errorf("for a TTL of 200 s at %d ms, KeepAliveInMemory reports %v, want %v", clock, ok, want)
 		}
 	}
 	inMemory := func(s *State, op Op, term uint64) bool {
@@ -215,11 +215,13 @@ func TestKeepAliveInMemory(t *testing.T) {
 	apply(t, next, advanceInTerm(3, 7000, 0), advanceInTerm(4, 8000, 0))
 	wantLease(t, next, want)
 	wantLease(t, next, Lease{ID: 4, TTL: 10 * time.Second, Deadline: 11_000, Expires: 10_000})
-	if apply(t, next, renew(1)); !inMemory(next, OpKeepAlive, 4) {
+	apply(t, next, renew(1))
+	if !inMemory(next, OpKeepAlive, 4) {
 		t.Error("the second renewal with a new leader was not in memory")
 	}
-	if apply(t, s, advanceInTerm(1, 5000, 0)); inMemory(s, OpKeepAlive, 1) {
-		t.Error("a new leader may not repeat the renewal")
+	apply(t, s, advanceInTerm(1, 5000, 0))
+	if inMemory(s, OpKeepAlive, 1) {
+		t.Error("a renewal at 5000 ms was in memory, want it in the log, because a new leader might not repeat it")
 	}
 }
 
@@ -251,9 +253,12 @@ func TestAdvanceChangesFewLeases(t *testing.T) {
 			changed := slices.DeleteFunc(before, func(l lease) bool { now, _ := s.leases.byID.Get(l.id); return now == l })
 			_, unfinished := s.LastAdvance()
 			_, next := s.Pending()
-			more := unfinished || next != 0 && next <= phase.clock
-			if len(changed) != want || more != (i < len(phase.changed)-1) {
-				t.Errorf("%s: advance %d has changed %d leases, want %d; work remains: %v", phase.name, i, len(changed), want, more)
+			due := next != 0 && next <= phase.clock
+			if len(changed) != want {
+				t.Errorf("%s: advance %d has changed %d leases, want %d", phase.name, i, len(changed), want)
+			}
+			if more, wantMore := unfinished || due, i < len(phase.changed)-1; more != wantMore {
+				t.Errorf("%s: work remains after advance %d: %v, want %v", phase.name, i, more, wantMore)
 			}
 		}
 	}
@@ -264,12 +269,13 @@ func TestOldEpochs(t *testing.T) {
 	s := NewState()
 	apply(t, s, advanceInTerm(1, 0, 0), grant(10*time.Minute, 0), renew(1), advanceInTerm(1, 0, 1))
 	for i, clock := range []int64{0, 600_099, 600_099, 600_100, 1_300_000, 1_300_000} {
-		if apply(t, s, advanceInTerm(uint64(i+2), clock, 0)); (s.Leases() == 1) != (clock < 600_100) {
-			t.Errorf("%d leases at %d ms", s.Leases(), clock)
+		apply(t, s, advanceInTerm(uint64(i+2), clock, 0))
+		if (s.Leases() == 1) != (clock < 600_100) {
+			t.Errorf("there are %d leases at %d ms, want one that expires at 600100 ms", s.Leases(), clock)
 		}
 	}
 	if ends := s.leases.epochs.ends; len(ends) != 1 {
-		t.Errorf("changes of leader at %v are stored", ends)
+		t.Errorf("changes of leader at %v are stored, want only one", ends)
 	}
 }
 
@@ -351,10 +357,12 @@ func TestRevoke(t *testing.T) {
 	apply(t, s, grant(time.Second, 0), grant(time.Second, 0), put("x", ""), putLease("b", 2), putLease("a", 2))
 	r := apply(t, s, Command{Op: OpRevoke, Lease: 2})[0]
 	if r.Deleted != 2 || r.Revision != 4 || s.Len() != 1 {
-		t.Errorf("%+v", r)
+		t.Errorf("the revocation deleted %d keys at revision %d and left %d, want 2 at revision 4 and 1 left",
+			r.Deleted, r.Revision, s.Len())
 	}
 	if r := apply(t, s, Command{Op: OpRevoke, Lease: 1})[0]; r.Deleted != 0 || r.Revision != 4 || s.Leases() != 0 {
-		t.Errorf("revoked without keys: %+v", r)
+		t.Errorf("revoking an empty lease deleted %d keys at revision %d and left %d leases, want 0, 4 and 0",
+			r.Deleted, r.Revision, s.Leases())
 	}
 }
 
@@ -373,10 +381,11 @@ func TestExpiryOrderAndLimit(t *testing.T) {
 		t.Helper()
 		from := s.Revision() + 1
 		if r := apply(t, s, advanceClock(5000, 0, s.Applied()))[0]; r.Deleted != wantDeleted || r.Revision != s.Revision() {
-			t.Errorf("%+v", r)
+			t.Errorf("the advance deleted %d keys at revision %d, want %d at %d",
+				r.Deleted, r.Revision, wantDeleted, s.Revision())
 		}
 		if got := fmt.Sprint(events(s, from)); got != wantEvents {
-			t.Error(got)
+			t.Errorf("the events of the advance are %s, want %s", got, wantEvents)
 		}
 		pending(t, s, false, wantNext)
 	}
@@ -450,8 +459,12 @@ func TestChosenLeaseID(t *testing.T) {
 	as := func(id int64) Command { return Command{Op: OpGrant, TTL: time.Second, Lease: id} }
 	r := apply(t, s, as(2), as(1<<63-1), as(2), grant(time.Second, 0), grant(time.Second, 0), as(1))
 	for i, want := range []int64{2, 1<<63 - 1, 0, 1, 3, 0} {
-		if want == 0 && (r[i].Refused != RefusedLeaseExists || r[i].Lease != nil) || want != 0 && r[i].Lease.ID != want {
-			t.Errorf("%d: %+v, want lease %d", i, r[i], want)
+		if want == 0 {
+			if r[i].Refused != RefusedLeaseExists || r[i].Lease != nil {
+				t.Errorf("grant %d returned %+v, want RefusedLeaseExists and no lease", i, r[i])
+			}
+		} else if r[i].Lease.ID != want {
+			t.Errorf("grant %d returned lease %d, want %d", i, r[i].Lease.ID, want)
 		}
 	}
 }

@@ -389,8 +389,11 @@ func (m *machine) view(t *rapid.T) {
 		key := drawKey(t)
 		i := slices.IndexFunc(want, func(e record.Entry) bool { return e.Key == key })
 		got, ok := v.Get(key)
-		if ok != (i >= 0) || ok && fmt.Sprint(got) != fmt.Sprint(want[i]) {
-			t.Fatalf("revision %d: %q is %v, %v", revision, key, got, ok)
+		if ok != (i >= 0) {
+			t.Fatalf("revision %d: %q exists: %v, want %v", revision, key, ok, i >= 0)
+		}
+		if ok && fmt.Sprint(got) != fmt.Sprint(want[i]) {
+			t.Fatalf("revision %d: %q is %v, want %v", revision, key, got, want[i])
 		}
 		if n := v.Count(span); n != len(inSpan) {
 			t.Fatalf("revision %d: %+v has %d keys, want %d", revision, span, n, len(inSpan))
@@ -405,10 +408,10 @@ func (m *machine) view(t *rapid.T) {
 		t.Fatalf("revision %d: %+v has\n%v\nwant\n%v", revision, span, got, inSpan)
 	}
 	if _, err := m.state.View(m.model.revision + 1); !errors.Is(err, ErrFuture) {
-		t.Fatal(err)
+		t.Fatalf("a view of a future revision returned %v, want %v", err, ErrFuture)
 	}
 	if _, err := m.state.View(m.model.compacted - 1); m.model.compacted > 1 && !errors.Is(err, ErrCompacted) {
-		t.Fatal(err)
+		t.Fatalf("a view of a compacted revision returned %v, want %v", err, ErrCompacted)
 	}
 }
 

@@ -83,7 +83,8 @@ func (m *model) duplicate(node, incarnation, seq uint64) bool {
 	if !known || incarnation > member.incarnation {
 		member = modelMember{incarnation: incarnation, seen: map[uint64]bool{}}
 	}
-	if member.seen[seq] || member.high >= ReplayWindow && seq <= member.high-ReplayWindow {
+	behindWindow := member.high >= ReplayWindow && seq <= member.high-ReplayWindow
+	if member.seen[seq] || behindWindow {
 		m.members[node] = member
 		return true
 	}
@@ -431,7 +432,8 @@ func (m *model) txn(c *Command) Result {
 	}
 	remaining := maps.Clone(m.entries)
 	for _, o := range ops {
-		if _, ok := remaining[o.Key]; !ok && (o.KeepValue || o.KeepLease && o.TTL == 0) {
+		needsKey := o.KeepValue || (o.KeepLease && o.TTL == 0)
+		if _, ok := remaining[o.Key]; !ok && needsKey {
 			return Result{Revision: m.revision, Refused: RefusedCondition}
 		}
 		if o.Op == OpDeleteRange {
@@ -519,8 +521,8 @@ func (m *model) compareOne(c *Compare, key string) bool {
 		}
 		order = bytes.Compare(e.Value, c.Value)
 	}
-	return order == 0 && c.Op == Equal || order != 0 && c.Op == NotEqual ||
-		order < 0 && c.Op == Less || order > 0 && c.Op == Greater
+	return (order == 0 && c.Op == Equal) || (order != 0 && c.Op == NotEqual) ||
+		(order < 0 && c.Op == Less) || (order > 0 && c.Op == Greater)
 }
 
 func (m *model) txnOp(o *TxnOp, wall int64, out *TxnResult) OpResult {
@@ -596,7 +598,7 @@ func listEntries(revision int64, entries []record.Entry, q Query) Page {
 		case q.Reverse:
 			return e.Key >= q.After
 		}
-		return e.Key <= q.After || q.AfterIsPrefix && strings.HasPrefix(e.Key, q.After)
+		return e.Key <= q.After || (q.AfterIsPrefix && strings.HasPrefix(e.Key, q.After))
 	})
 	if q.Reverse {
 		slices.Reverse(entries)
@@ -620,7 +622,8 @@ func listEntries(revision int64, entries []record.Entry, q Query) Page {
 			n = int64(len(group))
 		}
 		rows := len(p.Items) + len(p.Prefixes)
-		if rows > 0 && (rows >= q.Limit || q.MaxBytes > 0 && size+n > q.MaxBytes) {
+		tooLarge := q.MaxBytes > 0 && size+n > q.MaxBytes
+		if rows > 0 && (rows >= q.Limit || tooLarge) {
 			p.More = true
 			break
 		}

@@ -18,7 +18,8 @@ func (l modelLease) extended() modelLease {
 func (m *model) changeTerm(term uint64) {
 	for id, l := range m.leases {
 		if l.renewed && term != m.term {
-			if l.renewed = false; l.ttl <= 600_000 && (l.deadline == 0 || 2*(l.deadline-m.clock) > l.ttl) {
+			l.renewed = false
+			if l.ttl <= 600_000 && (l.deadline == 0 || 2*(l.deadline-m.clock) > l.ttl) {
 				l.atLeast = m.clock + 100 + l.ttl
 			}
 		}

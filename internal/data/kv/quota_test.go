@@ -69,8 +69,9 @@ func (m *machine) quota(t *rapid.T) {
 		before := s.Clone()
 		early, got := s.ExceedsLimits(&c), run(s, c)
 		over := func(from, to Usage, margin bool) bool {
-			return l.Bytes > 0 && !margin && to.Bytes > max(from.Bytes, l.Bytes) ||
-				l.Keys > 0 && to.Keys > max(from.Keys, l.Keys)
+			tooManyBytes := l.Bytes > 0 && !margin && to.Bytes > max(from.Bytes, l.Bytes)
+			tooManyKeys := l.Keys > 0 && to.Keys > max(from.Keys, l.Keys)
+			return tooManyBytes || tooManyKeys
 		}
 		creates := slices.ContainsFunc(ops, func(o TxnOp) bool {
 			return o.Op == OpPut && before.items.count(record.SingleKey(o.Key)) == 0
@@ -80,10 +81,17 @@ func (m *machine) quota(t *rapid.T) {
 		}
 		run(free, limit("quota", l))
 		now, _ := s.Token("quota")
-		if data, _ = count(s); resultText(got) != resultText(want) || s.Hash() != free.Hash() ||
-			now.Usage != data || early && (got.Refused == NotRefused || got.Replayed) {
-			t.Fatalf("%+v with %+v: usage %v, counted %v, early %v\n got %+v\nwant %+v",
-				c, l, now.Usage, data, early, got, want)
+		if resultText(got) != resultText(want) {
+			t.Fatalf("%+v with limits %+v returned\n%+v\nwant\n%+v", c, l, got, want)
+		}
+		if s.Hash() != free.Hash() {
+			t.Fatalf("after %+v with limits %+v, the state's hash is %x, want %x", c, l, s.Hash(), free.Hash())
+		}
+		if counted, _ := count(s); now.Usage != counted {
+			t.Fatalf("after %+v with limits %+v, the token's usage is %+v, want %+v", c, l, now.Usage, counted)
+		}
+		if early && (got.Refused == NotRefused || got.Replayed) {
+			t.Fatalf("ExceedsLimits rejects %+v with limits %+v, but it returned %+v, want a new refusal", c, l, got)
 		}
 	}
 	if err := s.Check(); err != nil {

@@ -22,8 +22,16 @@ func TestTimes(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := s.History()
-	if !h.Time(3).IsZero() || h.Time(5).Unix() != 1005 || h.Time(7).Unix() != 1010 || h.Time(8) != h.Time(7) {
-		t.Errorf("revisions 3, 5, 7 and 8 have the times %v, %v, %v and %v", h.Time(3), h.Time(5), h.Time(7), h.Time(8))
+	if got := h.Time(3); !got.IsZero() {
+		t.Errorf("the dropped revision 3 has the time %v, want none", got)
+	}
+	for revision, want := range map[int64]int64{5: 1005, 7: 1010} {
+		if got := h.Time(revision).Unix(); got != want {
+			t.Errorf("revision %d has the Unix time %d, want %d", revision, got, want)
+		}
+	}
+	if got, want := h.Time(8), h.Time(7); got != want {
+		t.Errorf("revision 8 has the time %v, want %v like revision 7", got, want)
 	}
 	for second, want := range map[int64]int64{1005: 0, 1006: 5, 1010: 5, 1011: 7} {
 		if got := h.RevisionAt(time.Unix(second, 0)); got != want {

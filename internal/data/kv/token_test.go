@@ -118,11 +118,18 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			before := s.Clone()
 			r := apply(t, before, by(s, "app", c.command))[0]
-			if (r.Refused == NotRefused) != c.allowed || !c.allowed && r.Refused != RefusedForbidden {
-				t.Errorf("refused %d", r.Refused)
+			want := RefusedForbidden
+			if c.allowed {
+				want = NotRefused
 			}
-			if !c.allowed && (before.Hash() != s.Hash() || r.Entry.Key != "" || r.Txn != nil) {
-				t.Error("a forbidden command changed the state or returned information")
+			if r.Refused != want {
+				t.Errorf("the refusal is %d, want %d", r.Refused, want)
+			}
+			if !c.allowed && before.Hash() != s.Hash() {
+				t.Error("a forbidden command changed the state")
+			}
+			if !c.allowed && (r.Entry.Key != "" || r.Txn != nil) {
+				t.Errorf("a forbidden command returned %+v, want no entry and no transaction result", r)
 			}
 			if r := apply(t, before.Clone(), c.command)[0]; r.Refused == RefusedForbidden {
 				t.Error("forbidden for a client with all rights")
@@ -227,12 +234,14 @@ func TestResultsBelongToTheirToken(t *testing.T) {
 	apply(t, s, createToken("one", 0, AllRights), createToken("two", 0, AllRights))
 	request := idempotent("id", put("k", "1"))
 	r := apply(t, s, by(s, "one", request), by(s, "two", request), by(s, "one", request), request)
-	if r[0].Replayed || r[1].Replayed || !r[2].Replayed || r[3].Replayed {
-		t.Errorf("replayed: %v, %v, %v, %v", r[0].Replayed, r[1].Replayed, r[2].Replayed, r[3].Replayed)
+	for i, want := range []bool{false, false, true, false} {
+		if r[i].Replayed != want {
+			t.Errorf("the result of request %d is replayed: %v, want %v", i, r[i].Replayed, want)
+		}
 	}
 	late := by(s, "one", request)
 	if r := apply(t, s, Command{Op: OpDeleteToken, Key: "one"}, late)[1]; r.Refused != RefusedForbidden {
-		t.Errorf("after the token was deleted: refused %d", r.Refused)
+		t.Errorf("a retry after the token was deleted has refusal %d, want RefusedForbidden", r.Refused)
 	}
 }
 
@@ -295,8 +304,12 @@ func (m *machine) revocation(t *rapid.T) {
 		c.By, c.Credentials = with.by, with.checked
 		r := run(c)
 		refused := r.Refused == RefusedForbidden || r.Refused == RefusedStaleCredentials
-		if refused != (s.clock >= with.until) || refused && s.Hash() != before {
-			t.Fatalf("%+v, valid until %d, at %d: %+v", c, with.until, s.clock, r)
+		if revoked := s.clock >= with.until; refused != revoked {
+			t.Fatalf("%+v, valid until %d, returned %+v at %d, want a refusal of its credentials: %v",
+				c, with.until, r, s.clock, revoked)
+		}
+		if refused && s.Hash() != before {
+			t.Fatalf("%+v changed the state, although its credentials were refused: %+v", c, r)
 		}
 	}
 }

@@ -148,8 +148,11 @@ func TestTxnCompares(t *testing.T) {
 		{Compare{Span: record.Prefix("x"), Target: TargetExists, Op: Equal, Number: 1}, false},
 	} {
 		r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{If: []Compare{tt.c}, Then: []TxnOp{opGet(record.SingleKey("a"))}}})[0]
-		if r.Txn.Succeeded != tt.want || len(r.Txn.Ops) == 0 == tt.want {
-			t.Errorf("%+v: %+v", tt.c, r.Txn)
+		if r.Txn.Succeeded != tt.want {
+			t.Errorf("the comparison %+v is %v, want %v", tt.c, r.Txn.Succeeded, tt.want)
+		}
+		if ran := len(r.Txn.Ops) > 0; ran != tt.want {
+			t.Errorf("with the comparison %+v, the Then branch ran: %v, want %v", tt.c, ran, tt.want)
 		}
 	}
 	r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{
@@ -157,7 +160,8 @@ func TestTxnCompares(t *testing.T) {
 		Then: []TxnOp{opDel(record.Span{})}, Else: []TxnOp{opPut("else", "")},
 	}})[0]
 	if r.Txn.Succeeded || r.Txn.Put != 1 || s.Len() != 4 {
-		t.Errorf("one of two comparisons holds: %+v, %d keys", r.Txn, s.Len())
+		t.Errorf("with one false comparison of two, the result is %+v with %d keys, want the put in Else and 4 keys",
+			r.Txn, s.Len())
 	}
 }
 
@@ -263,11 +267,11 @@ func TestTxnCompareLimit(t *testing.T) {
 	all := []Compare{{Target: TargetVersion, Op: Equal, Number: 1}}
 	for _, c := range []Command{txn(Txn{If: all}), txn(Txn{Else: []TxnOp{{Op: OpTxn, Txn: &Txn{If: all}}}})} {
 		if r := apply(t, s, c)[0]; r.Refused != RefusedTooLarge {
-			t.Errorf("refused %d", r.Refused)
+			t.Errorf("a comparison of MaxTxnItems+1 keys has refusal %d, want RefusedTooLarge", r.Refused)
 		}
 	}
 	if r := apply(t, s, del("0"), txn(Txn{If: all}))[1]; r.Refused != NotRefused || !r.Txn.Succeeded {
-		t.Errorf("%+v", r)
+		t.Errorf("a comparison of MaxTxnItems keys has refusal %d and result %+v, want success", r.Refused, r.Txn)
 	}
 }
 
@@ -284,17 +288,17 @@ func TestTxnMissingLease(t *testing.T) {
 	} {
 		r := apply(t, s, c)[0]
 		if r.Refused != RefusedNoLease || r.Revision != 1 || r.Txn != nil {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: the result is %+v, want only RefusedNoLease at revision 1", name, r)
 		}
 	}
 	s.SetApplied(1)
 	if got := dump(s); got != before {
-		t.Errorf("the state has changed:\n%s\n%s", got, before)
+		t.Errorf("after the refused transactions, the state is\n%s\nwant\n%s", got, before)
 	}
 	// The other branch is not checked.
 	c := Command{Op: OpTxn, Txn: &Txn{Then: []TxnOp{opPut("a", "2")}, Else: []TxnOp{missing}}}
 	if r := apply(t, s, c)[0]; r.Refused != NotRefused {
-		t.Errorf("%+v", r)
+		t.Errorf("a missing lease in the branch that is not taken causes refusal %d, want none", r.Refused)
 	}
 }
 
@@ -305,11 +309,11 @@ func TestTxnMovesImplicitLease(t *testing.T) {
 	apply(t, s, Command{Op: OpPut, Key: "a", TTL: time.Second})
 	apply(t, s, then(opPut("a", ""), TxnOp{Op: OpPut, Key: "b", Lease: 1}))
 	if l, ok := s.Lease(1); !ok || l.Keys != 1 {
-		t.Errorf("%+v, %v", l, ok)
+		t.Errorf("after its key was replaced, the lease is %+v (found: %v), want it to have 1 key", l, ok)
 	}
 	apply(t, s, then(opDel(record.SingleKey("b")), opPut("c", "")))
 	if s.Leases() != 0 {
-		t.Errorf("%d leases", s.Leases())
+		t.Errorf("%d leases remain after the last leased key was deleted, want 0", s.Leases())
 	}
 }
 
@@ -427,14 +431,17 @@ func TestPreconditions(t *testing.T) {
 			before := s.Hash()
 			present, exists := s.Get(tt.key)
 			r := apply(t, s, Command{Op: op, Key: tt.key, If: Precondition{tt.kind, tt.revisions}})[0]
-			name := fmt.Sprint(op, tt)
+			name := fmt.Sprintf("operation %v with %+v", op, tt)
 			switch {
-			case r.Refused == NotRefused != tt.want:
-				t.Errorf("%s: %+v", name, r)
+			case (r.Refused == NotRefused) != tt.want:
+				t.Errorf("%s has refusal %d, want it to be accepted: %v", name, r.Refused, tt.want)
 			case tt.want:
-			case r.Refused != RefusedCondition || s.Hash() != before || r.Revision != 2,
-				r.Existed != exists || !reflect.DeepEqual(r.Entry, present):
-				t.Errorf("%s: refused with %+v", name, r)
+			case r.Refused != RefusedCondition || r.Revision != 2:
+				t.Errorf("%s has refusal %d at revision %d, want RefusedCondition at 2", name, r.Refused, r.Revision)
+			case s.Hash() != before:
+				t.Errorf("%s was refused, but changed the state", name)
+			case r.Existed != exists || !reflect.DeepEqual(r.Entry, present):
+				t.Errorf("%s returned %+v (existed: %v), want %+v (%v)", name, r.Entry, r.Existed, present, exists)
 			}
 		}
 	}
@@ -458,7 +465,11 @@ func TestUndoKeepsBeforeDrop(t *testing.T) {
 	s.BeforeDrop(func(history.History, int64) { calls++ })
 	ops := []TxnOp{{Op: OpPut, Key: "k", Value: make([]byte, MaxStoredResultBytes)}, {Op: OpGet}}
 	r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{Then: ops}, IdempotencyKey: &IdempotencyKey{Key: "i"}})[0]
-	if apply(t, s, put("k", ""), dropThrough(1)); r.Refused != RefusedTooLarge || calls != 1 {
-		t.Errorf("refusal %d, %d calls", r.Refused, calls)
+	if r.Refused != RefusedTooLarge {
+		t.Errorf("the transaction has refusal %d, want RefusedTooLarge", r.Refused)
+	}
+	apply(t, s, put("k", ""), dropThrough(1))
+	if calls != 1 {
+		t.Errorf("the BeforeDrop function was called %d times, want 1", calls)
 	}
 }

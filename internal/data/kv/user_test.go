@@ -25,7 +25,7 @@ func withUsers(t *testing.T, grants ...Grant) *State {
 	}
 	for _, a := range changes {
 		if r := apply(t, s, auth(a))[0]; r.Refused != NotRefused || !r.Changed {
-			t.Fatalf("%+v: %+v", a, r)
+			t.Fatalf("%+v returned %+v, want it to be accepted as a change", a, r)
 		}
 	}
 	return s
@@ -57,7 +57,7 @@ func TestAllowsMatchesEachKey(t *testing.T) {
 
 func (r *Rights) allowsKey(key string, write bool) bool {
 	return slices.ContainsFunc(r.Grants, func(g Grant) bool {
-		return g.Span().Contains(key) && (write && g.Write || !write && !g.WriteOnly)
+		return g.Span().Contains(key) && ((write && g.Write) || (!write && !g.WriteOnly))
 	})
 }
 
@@ -68,10 +68,21 @@ func TestRolesGiveAndTakeRights(t *testing.T) {
 	}
 	apply(t, s, auth(AuthChange{Op: AuthEnable}))
 	allowed := func(s *State, c Command) bool { return s.Allowed(new(by(s, "App @1", c))) }
-	probe := Command{Op: OpPut, Key: "w1", If: Precondition{Kind: CheckExists}}
-	if !allowed(s, put("b", "")) || !allowed(s, put("w1", "")) || allowed(s, put("c", "")) || allowed(s, probe) ||
-		allowed(s, then(TxnOp{Op: OpGet, Span: record.SingleKey("w1")})) || allowed(s, auth(AuthChange{Op: AddRole, Role: "x"})) {
-		t.Error("the user's rights differ from those of its role")
+	for _, tt := range []struct {
+		name    string
+		command Command
+		want    bool
+	}{
+		{"put a key in its range", put("b", ""), true},
+		{"put a write-only key", put("w1", ""), true},
+		{"put the key at the end of its range", put("c", ""), false},
+		{"test for a write-only key", Command{Op: OpPut, Key: "w1", If: Precondition{Kind: CheckExists}}, false},
+		{"read a write-only key", then(TxnOp{Op: OpGet, Span: record.SingleKey("w1")}), false},
+		{"add a role", auth(AuthChange{Op: AddRole, Role: "x"}), false},
+	} {
+		if got := allowed(s, tt.command); got != tt.want {
+			t.Errorf("the user may %s: %v, want %v", tt.name, got, tt.want)
+		}
 	}
 	for _, a := range []AuthChange{
 		{Op: RevokePermission, Role: "r", Grant: Grant{Prefix: "a", End: "c"}},
@@ -80,12 +91,19 @@ func TestRolesGiveAndTakeRights(t *testing.T) {
 	} {
 		changed, before := s.Clone(), s.Hash()
 		apply(t, changed, by(s, Root, auth(a)))
-		if allowed(changed, put("b", "")) || !allowed(s, put("b", "")) || s.Hash() != before || changed.Hash() == before {
-			t.Errorf("%+v: the right remains, or the clone shares the change", a)
+		if allowed(changed, put("b", "")) {
+			t.Errorf("after %+v, the user may still put b, want it to be forbidden", a)
+		}
+		if changed.Hash() == before {
+			t.Errorf("after %+v, the hash is the same, want a new one", a)
+		}
+		if !allowed(s, put("b", "")) || s.Hash() != before {
+			t.Errorf("%+v on a clone changed the rights or the hash of the original state", a)
 		}
 	}
 	if _, isToken := s.Token(RolePrefix + "r"); isToken || len(s.Tokens()) != 2 || !slices.Equal(s.Roles(), []string{"r"}) {
-		t.Errorf("tokens: %+v; roles: %q", s.Tokens(), s.Roles())
+		t.Errorf("the tokens are %+v and the roles %q (r is also a token: %v), want two users and only the role r",
+			s.Tokens(), s.Roles(), isToken)
 	}
 }
 
@@ -136,9 +154,10 @@ func TestBackupContainsUsers(t *testing.T) {
 		restore := Command{Op: OpRestoreTokens, By: Anonymous, If: Precondition{Kind: CheckAbsent}}
 		s.SaveTokens(&AllRights, 0, func(_ string, data []byte) {
 			saved, err := DecodeToken(data)
-			if restore.Saved = append(restore.Saved, saved); err != nil {
+			if err != nil {
 				t.Fatal(err)
 			}
+			restore.Saved = append(restore.Saved, saved)
 		})
 		restored := NewState()
 		apply(t, restored, restore)
@@ -146,8 +165,11 @@ func TestBackupContainsUsers(t *testing.T) {
 		for i := range got {
 			got[i].Principal = want[i].Principal
 		}
-		if !reflect.DeepEqual(got, want) || restored.NeedsToken() != (op == AuthEnable) {
-			t.Errorf("requires tokens: %v; restored %+v, want %+v", restored.NeedsToken(), got, want)
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("the restored users are %+v, want %+v", got, want)
+		}
+		if got, want := restored.NeedsToken(), op == AuthEnable; got != want {
+			t.Errorf("the restored state requires tokens: %v, want %v", got, want)
 		}
 		s.SaveTokens(&Rights{Grants: AllRights.Grants, Tokens: true}, 0, func(name string, _ []byte) {
 			t.Errorf("a client without all rights gets %s", name)
