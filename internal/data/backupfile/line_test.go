@@ -5,6 +5,9 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
@@ -26,9 +29,11 @@ func FuzzImportLine(f *testing.F) {
 		r.Reset(line, 1)
 		e, err := parseLine(&r, &l)
 		if err != nil {
-			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) ||
-				!strings.HasPrefix(err.Error(), "line 1") {
-				t.Fatalf("%q: %v", line, err)
+			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) {
+				t.Fatalf("parsing %q returned %v, want BadRequest, KeyTooLong or TooLarge", line, err)
+			}
+			if !strings.HasPrefix(err.Error(), "line 1") {
+				t.Fatalf("the error for %q is %q, want it to start with the line number", line, err)
 			}
 			return
 		}
@@ -41,14 +46,44 @@ func FuzzImportLine(f *testing.F) {
 		if json.Unmarshal(line, &loose) != nil || json.Unmarshal(line, &entry) != nil {
 			t.Fatalf("%q was accepted, but is not JSON", line)
 		}
-		if e.trailer.End != loose.End || e.trailer.Items != loose.Items || e.Delete != loose.Delete ||
-			e.Key != entry.Key || string(e.Value) != string(entry.Value) ||
-			e.Lease != entry.Lease || !e.Expires.Equal(entry.Expires) {
-			t.Fatalf("%q: %+v, and by encoding/json %+v, %+v", line, e, loose, entry)
+		type fields struct {
+			End, Delete  bool
+			Items, Lease int64
+			Key, Value   string
+			Expires      time.Time
 		}
-		if !e.trailer.End && (e.Key == "" || len(e.Key) > l.KeyBytes || int64(len(e.Value)) > l.ValueBytes ||
-			!e.Delete && e.Value == nil) {
-			t.Fatalf("%q: %+v", line, e)
+		got := fields{
+			End:     e.trailer.End,
+			Delete:  e.Delete,
+			Items:   e.trailer.Items,
+			Lease:   e.Lease,
+			Key:     e.Key,
+			Value:   string(e.Value),
+			Expires: e.Expires,
+		}
+		want := fields{
+			End:     loose.End,
+			Delete:  loose.Delete,
+			Items:   loose.Items,
+			Lease:   entry.Lease,
+			Key:     entry.Key,
+			Value:   string(entry.Value),
+			Expires: entry.Expires,
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Fatalf("the fields of %q differ (-encoding/json +parseLine):\n%s", line, diff)
+		}
+		if e.trailer.End {
+			return
+		}
+		if e.Key == "" || len(e.Key) > l.KeyBytes {
+			t.Fatalf("%q was accepted with a key of %d bytes, want 1 to %d", line, len(e.Key), l.KeyBytes)
+		}
+		if int64(len(e.Value)) > l.ValueBytes {
+			t.Fatalf("%q was accepted with a value of %d bytes, want at most %d", line, len(e.Value), l.ValueBytes)
+		}
+		if !e.Delete && e.Value == nil {
+			t.Fatalf("%q was accepted as %+v, want a value or a delete", line, e)
 		}
 	})
 }

@@ -26,7 +26,11 @@ func TestExportBeforeFirstTick(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if end, err := Verify(strings.NewReader(b.String())); err != nil || end.Items != 1 {
-		t.Errorf("%v: %s", err, &b)
+	end, err := Verify(strings.NewReader(b.String()))
+	if err != nil {
+		t.Fatalf("could not verify the export: %v\n%s", err, &b)
+	}
+	if end.Items != 1 {
+		t.Errorf("the export has %d items, want 1:\n%s", end.Items, &b)
 	}
 }

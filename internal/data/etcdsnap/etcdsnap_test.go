@@ -259,7 +259,8 @@ func TestDatabaseIsValid(t *testing.T) {
 			}), db.View(check))
 		}
 		if err := errors.Join(err, db.Close()); err != nil {
-			t.Errorf("%+v: %v", shape, err)
+			t.Errorf("bbolt could not check and empty a database with %d values of %d bytes: %v",
+				shape.keys, shape.size, err)
 		}
 	}
 }

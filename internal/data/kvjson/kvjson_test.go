@@ -125,7 +125,7 @@ func TestJSONTextsAndBytes(t *testing.T) {
 	}
 	r := NewReader([]byte(`"` + base64.StdEncoding.EncodeToString(every) + `"`))
 	if got, err := r.Value(true, 1<<30); err != nil || !bytes.Equal(got, every) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("the base64 value is read as %q with error %v, want all 256 bytes in order", got, err)
 	}
 	for _, text := range []string{"", "plain", "é\u2028😀", "\x00\x1f\x7f\"\\/\b\f\n\r\t", strings.Repeat("x\n", 1000)} {
 		for _, encoded := range []string{jsonText(text), string(appendASCII(text))} {
@@ -136,17 +136,18 @@ func TestJSONTextsAndBytes(t *testing.T) {
 				return err
 			})
 			if err != nil || string(got) != text || got == nil {
-				t.Errorf("%s: %q, %v", encoded, got, err)
+				t.Errorf("the value %s is read as %q (nil: %v) with error %v, want %q",
+					encoded, got, got == nil, err, text)
 			}
 		}
 	}
 	r = NewReader([]byte(`"366h"`))
 	if d, err := r.TTL(); err != nil || d != 366*time.Hour {
-		t.Errorf("%v, %v", d, err)
+		t.Errorf("the TTL is read as %v with error %v, want 366h", d, err)
 	}
 	r = NewReader([]byte(`"9223372036854775807"`))
 	if id, err := r.Lease(); err != nil || id != math.MaxInt64 {
-		t.Errorf("%v, %v", id, err)
+		t.Errorf("the largest lease ID is read as %d with error %v, want %d", id, err, int64(math.MaxInt64))
 	}
 }
 

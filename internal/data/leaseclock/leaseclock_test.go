@@ -181,7 +181,8 @@ func TestSeenLagsBehind(t *testing.T) {
 	}{{100 * ms, 0}, {100 * ms, 11}, {0, 11}, {12 * ms, 11}, {88 * ms, 12}, {90 * ms, 15}} {
 		now = now.Add(x.after)
 		applied++
-		if advancer.Note(&ClockState{Applied: applied}, now); advancer.seen[0] != x.want {
+		advancer.Note(&ClockState{Applied: applied}, now)
+		if advancer.seen[0] != x.want {
 			t.Errorf("%v later, with %d applied: seen is %d, want %d", x.after, applied, advancer.seen[0], x.want)
 		}
 	}
@@ -210,12 +211,13 @@ func TestOneOverdueAdvanceAtATime(t *testing.T) {
 			{0, false, true}, {ms, false, false}, {200 * ms, false, false}, {ms, true, true}, {ms, false, false},
 			{500 * ms, false, true}, // the last one may have been dropped
 		} {
-			if now = now.Add(x.after); x.applied {
+			now = now.Add(x.after)
+			if x.applied {
 				r.Wall = last.Wall
 			}
 			advance, due := advancer.NextAdvance(&r, 7, now)
 			if due != x.due {
-				t.Errorf("%+v, step %d: due: %v", r, i, due)
+				t.Errorf("%+v, step %d: an advance is due: %v, want %v", r, i, due, x.due)
 			}
 			if due {
 				last = advance

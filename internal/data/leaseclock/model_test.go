@@ -93,7 +93,8 @@ func TestLeasesAgainstModel(t *testing.T) {
 			c.term, c.advancer, c.pending = c.term+1, Advancer{Interval: 100 * ms}, nil
 			c.now = c.now.Add(time.Duration(random.IntN(5000)) * ms)
 			for beat := range 5 + random.IntN(slow*20<<random.IntN(3)) {
-				if c.now = c.now.Add(100 * ms); beat > 10 {
+				c.now = c.now.Add(100 * ms)
+				if beat > 10 {
 					c.served += 100 * ms
 				}
 				for c.proposeAdvance(); len(c.pending) > 0 && random.IntN(4) > 0; c.pending = c.pending[1:] {
@@ -111,7 +112,8 @@ func TestLeasesAgainstModel(t *testing.T) {
 							expired++
 						}
 					case o.renewals > 0 && random.IntN(slow*15) == 0:
-						if o.renewals--; c.renew(id+1, o) {
+						o.renewals--
+						if c.renew(id+1, o) {
 							inMemory++
 						}
 					}
@@ -120,6 +122,6 @@ func TestLeasesAgainstModel(t *testing.T) {
 		}
 	}
 	if inMemory < 100 || expired < 100 {
-		t.Errorf("only %d renewals in memory and %d expired leases", inMemory, expired)
+		t.Errorf("only %d renewals were in memory and %d leases expired, want at least 100 of each", inMemory, expired)
 	}
 }

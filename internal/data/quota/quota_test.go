@@ -99,10 +99,17 @@ func TestOnlyAFullClusterSaysSo(t *testing.T) {
 		r.SetDisk(tt.free)
 		r.heap.Store(tt.heap)
 		r.SetCluster(tt.cluster)
-		if !errors.Is(r.Check(put), tt.put) || !errors.Is(r.Check(renewal), tt.renewal) || r.Check(deletion) != nil ||
-			r.Full() != tt.full {
-			t.Errorf("%s: put: %v; renewal: %v; delete: %v; full: %v",
-				tt.name, r.Check(put), r.Check(renewal), r.Check(deletion), r.Full())
+		if err := r.Check(put); !errors.Is(err, tt.put) {
+			t.Errorf("%s: checking a put returned %v, want %v", tt.name, err, tt.put)
+		}
+		if err := r.Check(renewal); !errors.Is(err, tt.renewal) {
+			t.Errorf("%s: checking a renewal returned %v, want %v", tt.name, err, tt.renewal)
+		}
+		if err := r.Check(deletion); err != nil {
+			t.Errorf("%s: checking a delete returned %v, want nil", tt.name, err)
+		}
+		if got := r.Full(); got != tt.full {
+			t.Errorf("%s: Full reports %v, want %v", tt.name, got, tt.full)
 		}
 	}
 }
@@ -120,10 +127,14 @@ func TestCommandsOnFullDiskAreLimited(t *testing.T) {
 	for range 2 {
 		r.SetCluster(Cluster{Shortage: api.DiskFull})
 		renewals, deletes := thousands(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}), thousands(deletion)
-		if renewals < 25 || renewals > 35 || deletes < 50 || deletes > 70 {
-			t.Errorf("%d,000 renewals and %d,000 deletes were accepted", renewals, deletes)
+		if renewals < 25 || renewals > 35 {
+			t.Errorf("%d,000 renewals were accepted, want 25,000 to 35,000", renewals)
 		}
-		if r.SetCluster(Cluster{Shortage: api.DiskLow}); thousands(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}) != 100 {
+		if deletes < 50 || deletes > 70 {
+			t.Errorf("%d,000 deletes were accepted, want 50,000 to 70,000", deletes)
+		}
+		r.SetCluster(Cluster{Shortage: api.DiskLow})
+		if thousands(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}) != 100 {
 			t.Error("a renewal was rejected although the lease clock is running")
 		}
 	}
@@ -137,8 +148,9 @@ func TestDiskStaysLow(t *testing.T) {
 		free int64
 		low  bool
 	}{{1600, false}, {1599, true}, {1700, true}, {700, true}, {1700, true}, {1701, false}, {1600, false}} {
-		if r.SetDisk(tt.free); r.DiskLow() != tt.low {
-			t.Errorf("%d bytes free: low %v", tt.free, r.DiskLow())
+		r.SetDisk(tt.free)
+		if got := r.DiskLow(); got != tt.low {
+			t.Errorf("with %d bytes free, DiskLow reports %v, want %v", tt.free, got, tt.low)
 		}
 	}
 }
@@ -168,8 +180,12 @@ func TestWatch(t *testing.T) {
 			time.Sleep(2 * lookEvery)
 			synctest.Wait()
 			lines := logged.TakeAll()
-			if want == "" && len(lines) > 0 || want != "" && (len(lines) != 1 || !strings.Contains(lines[0].Message, want)) {
-				t.Errorf("logged %v, want %q", lines, want)
+			if want == "" {
+				if len(lines) > 0 {
+					t.Errorf("the monitor logged %v, want nothing", lines)
+				}
+			} else if len(lines) != 1 || !strings.Contains(lines[0].Message, want) {
+				t.Errorf("the monitor logged %v, want one line with %q", lines, want)
 			}
 		}
 		synctest.Wait()

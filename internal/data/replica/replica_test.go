@@ -54,8 +54,13 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 		{0, true, "new", 0},
 	} {
 		value, held, err := read(ctx, row.revision, row.whole)
-		if value != row.value || held != row.held || err != nil || len(r.PastReads) != 0 {
-			t.Errorf("%+v: %q, %d slots held, %d afterwards, %v", row, value, held, len(r.PastReads), err)
+		if err != nil {
+			t.Errorf("%+v: could not read: %v", row, err)
+		} else if value != row.value || held != row.held {
+			t.Errorf("%+v: read %q while holding %d slots, want %q and %d", row, value, held, row.value, row.held)
+		}
+		if n := len(r.PastReads); n != 0 {
+			t.Errorf("%+v: %d slots are held after the read, want 0", row, n)
 		}
 	}
 	put("later", "")
@@ -63,7 +68,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	leave()
 	for range 20 { // because select chooses randomly between two ready channels
 		if _, _, err := read(left, past, false); !errors.Is(err, errs.ReadTimeout) {
-			t.Fatalf("canceled read: %v", err)
+			t.Fatalf("a canceled read returned %v, want ReadTimeout", err)
 		}
 	}
 	for range slots {
@@ -72,40 +77,42 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	short, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 	defer cancel()
 	if _, _, err := read(short, past, true); !errors.Is(err, errs.ReadTimeout) || short.Err() == nil {
-		t.Errorf("no free slot: %v", err)
+		t.Errorf("without a free slot, a read returned %v (context: %v), want ReadTimeout at its deadline",
+			err, short.Err())
 	}
 	for _, key := range []string{"k", "later"} {
 		if _, err := get(short, key, past); !errors.Is(err, errs.ReadTimeout) {
-			t.Errorf("no free slot, %s has changed: %v", key, err)
+			t.Errorf("without a free slot, getting the changed key %s returned %v, want ReadTimeout", key, err)
 		}
 	}
 	if value, err := get(left, "k", present); value != "new" || err != nil {
-		t.Errorf("no free slot, key has not changed: %q, %v", value, err)
+		t.Errorf("without a free slot, an unchanged key is %q with error %v, want %q", value, err, "new")
 	}
 	if value, _, err := read(left, 0, false); value != "new" || err != nil {
-		t.Errorf("no free slot, current revision: %q, %v", value, err)
+		t.Errorf("without a free slot, the current value is %q with error %v, want %q", value, err, "new")
 	}
 	waiting := make(chan error)
 	go func() { _, _, err := read(ctx, past, false); waiting <- err }()
 	<-r.PastReads
 	if err := <-waiting; err != nil {
-		t.Errorf("after a slot was released: %v", err)
+		t.Errorf("after a slot was released, the waiting read returned %v, want nil", err)
 	}
 	if value, err := get(ctx, "k", past); value != "old" || err != nil || len(r.PastReads) != slots-1 {
-		t.Errorf("one key, with a free slot: %q, %v, %d slots held", value, err, len(r.PastReads))
+		t.Errorf("with a free slot, the past value is %q with error %v and %d slots held, want %q and %d slots",
+			value, err, len(r.PastReads), "old", slots-1)
 	}
 	if _, err := get(ctx, "later", past); !errors.Is(err, errs.KeyNotFound) {
-		t.Errorf("key that was created later: %v", err)
+		t.Errorf("getting a key before its creation returned %v, want KeyNotFound", err)
 	}
 	apply(kv.Command{Op: kv.OpGrant, Lease: 1, TTL: time.Hour, Wall: 1})
 	leased := apply(kv.Command{Op: kv.OpPut, Key: "l", Lease: 1})
 	put("l", "")
 	if e, _, err := r.Get(ctx, "l", leased); err != nil || e.Lease != 1 || e.Expires == 0 {
-		t.Errorf("key that had a lease: %+v, %v", e, err)
+		t.Errorf("the key that had a lease is %+v with error %v, want lease 1 and an expiry time", e, err)
 	}
 	var compacted *errs.CompactedError
 	if _, err := get(ctx, "k", 1<<40); !errors.Is(err, errs.FutureRevision) || errors.As(err, &compacted) {
-		t.Errorf("future revision: %v", err)
+		t.Errorf("getting a future revision returned %v, want FutureRevision and no CompactedError", err)
 	}
 }
 

@@ -23,7 +23,7 @@ func newTokenReplica(t *testing.T) (r *Replica, principal string) {
 		{Op: kv.OpPut, Key: "a/1"},
 	}}, nil) {
 		if result.Refused != kv.NotRefused {
-			t.Fatalf("%+v", result)
+			t.Fatalf("a setup command returned %+v, want no refusal", result)
 		}
 	}
 	app, _ = r.Token("app")
@@ -82,7 +82,8 @@ func TestCheckLimits(t *testing.T) {
 			return row.failure
 		})
 		if !errors.Is(err, row.want) {
-			t.Errorf("%+v: %v", row, err)
+			t.Errorf("checking a put of %s, with a catch-up that deletes %s and returns %v, returned %v, want %v",
+				row.key, row.deleted, row.failure, err, row.want)
 		}
 	}
 }

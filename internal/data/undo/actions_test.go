@@ -260,11 +260,14 @@ func TestBefore(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := versionsText(t, source); got != row.want {
-				t.Errorf("got %q, want %q", got, row.want)
+				t.Errorf("the earlier versions are %q, want %q", got, row.want)
 			}
 			keys := len(strings.Fields(row.want))
-			if (action == nil) != (keys == 0) || action != nil && action.Written+action.Deleted != keys {
-				t.Errorf("the action is %+v", action)
+			if (action == nil) != (keys == 0) {
+				t.Errorf("the action for %d keys is %+v, want nil if and only if there are no keys", keys, action)
+			} else if action != nil && action.Written+action.Deleted != keys {
+				t.Errorf("the action has %d written and %d deleted keys, want %d in total",
+					action.Written, action.Deleted, keys)
 			}
 		})
 	}

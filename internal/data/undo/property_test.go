@@ -125,9 +125,10 @@ func (m *model) undo(a api.Action, filter Selection) (after map[string]version, 
 		for key := range both {
 			from := m.stores[r-1][key]
 			to := m.stores[r][key]
-			shown := key == a.Key || a.Key == "" && strings.HasPrefix(key, a.Prefix)
+			shown := key == a.Key || (a.Key == "" && strings.HasPrefix(key, a.Prefix))
 			selected := shown && (filter == nil || filter.Has(key)) && (!onlyDeletes || to.value == "")
-			if from == to || !selected || m.authors[r-1] != a.By || !from.isPermanent() && !to.isPermanent() {
+			permanent := from.isPermanent() || to.isPermanent()
+			if from == to || !selected || m.authors[r-1] != a.By || !permanent {
 				continue
 			}
 			old[key] = from

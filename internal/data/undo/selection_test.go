@@ -13,8 +13,12 @@ func TestPatterns(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pattern, key := rapid.StringMatching(`[ab*]{1,6}`).Draw(t, "pattern"), rapid.StringMatching(`[ab/]{1,6}`).Draw(t, "key")
 		want := regexp.MustCompile(fmt.Sprintf("^%s$", strings.ReplaceAll(pattern, "*", ".*"))).MatchString(key)
-		if s := Select(nil, nil, []string{pattern}); s.Has(key) != want || want && !s.Spans()[0].Contains(key) {
-			t.Fatalf("want %v", want)
+		s := Select(nil, nil, []string{pattern})
+		if got := s.Has(key); got != want {
+			t.Fatalf("the pattern %q selects %q: %v, want %v", pattern, key, got, want)
+		}
+		if want && !s.Spans()[0].Contains(key) {
+			t.Fatalf("the span of the pattern %q is %+v, want it to contain %q", pattern, s.Spans()[0], key)
 		}
 	})
 }

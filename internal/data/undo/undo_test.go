@@ -50,7 +50,7 @@ func TestInOrder(t *testing.T) {
 	for _, second := range []string{"a", "b"} {
 		err := fromSlice([]Version{{Key: "b"}, {Key: second}}).InOrder()(func(*Version) error { return nil })
 		if !errors.Is(err, errs.BadRequest) {
-			t.Errorf("b, %s: %v", second, err)
+			t.Errorf("key %s after key b returned %v, want BadRequest", second, err)
 		}
 	}
 }

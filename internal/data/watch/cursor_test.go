@@ -62,7 +62,7 @@ func (m *cursorModel) drop(t *rapid.T) {
 		return
 	}
 	m.apply(kv.Command{Op: kv.OpBumpRevision, Revision: before + 4})
-	m.skipped = m.skipped || before+1 < m.start && m.start <= m.state.History().Compacted()
+	m.skipped = m.skipped || (before+1 < m.start && m.start <= m.state.History().Compacted())
 }
 
 // read takes from the queue, or replays until it has seen limit events. meanwhile runs after the subscription.
@@ -85,14 +85,16 @@ func (m *cursorModel) read(t *rapid.T, limit int, subscribe bool, meanwhile func
 	meanwhile()
 	var visited, returned []string
 	events, err := m.cursor.Replay(h, w, func(e *history.Event, matches bool) bool {
-		if limit--; matches {
+		limit--
+		if matches {
 			visited = append(visited, m.text(e))
 		}
 		return limit > 0
 	})
 	var compacted *errs.CompactedError
 	if m.failed = errors.As(err, &compacted); m.failed != (next <= h.Compacted()) {
-		t.Fatalf("replay from %d with a history after %d: %v", next, h.Compacted(), err)
+		t.Fatalf("a replay from %d with a history after %d returned %v, want a CompactedError: %v",
+			next, h.Compacted(), err, !m.failed)
 	}
 	if m.failed {
 		return
@@ -117,8 +119,10 @@ func (m *cursorModel) check(t *rapid.T) {
 	if !slices.Equal(m.got, want) || m.cursor.Delivered() < m.delivered {
 		t.Fatalf("from revision %d to %d:\ngot  %v\nwant %v", m.delivered, m.cursor.Delivered(), m.got, want)
 	}
-	if m.delivered = m.cursor.Delivered(); m.cursor.Following() != (m.hub.Len() == 1) {
-		t.Fatalf("following is %v, with %d watchers", m.cursor.Following(), m.hub.Len())
+	m.delivered = m.cursor.Delivered()
+	if m.cursor.Following() != (m.hub.Len() == 1) {
+		t.Fatalf("following is %v with %d watchers, want one watcher if and only if the cursor is following",
+			m.cursor.Following(), m.hub.Len())
 	}
 }
 
@@ -160,7 +164,14 @@ func checkCursor(t *rapid.T) {
 		m.read(t, 1000, true, func() {})
 		m.check(t)
 	}
-	if !m.failed && (m.skipped || !m.cursor.Following() || m.cursor.Delivered() != m.state.Revision()) {
-		t.Fatalf("the cursor is at %d of %d; its start was skipped: %v", m.cursor.Delivered(), m.state.Revision(), m.skipped)
+	if m.failed {
+		return
+	}
+	if m.skipped {
+		t.Fatalf("a restore skipped the start revision %d, but no replay failed", m.start)
+	}
+	if !m.cursor.Following() || m.cursor.Delivered() != m.state.Revision() {
+		t.Fatalf("the cursor ends at revision %d (following: %v), want it to be following at %d",
+			m.cursor.Delivered(), m.cursor.Following(), m.state.Revision())
 	}
 }

@@ -122,11 +122,14 @@ func TestTooLargeRevision(t *testing.T) {
 	s.apply(atomically("a1"), atomically("a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9"), atomically("b"))
 	s.apply(atomically("a1")) // must not be delivered after the gap
 	s.publish()
-	if got, st := takeAll(a, 1); got != "1:a1" || !st.Dropped || st.Delivered != 1 || !ended {
-		t.Errorf("got %q, %+v, ended: %v", got, st, ended)
+	if got, st := takeAll(a, 1); got != "1:a1" || !st.Dropped || st.Delivered != 1 {
+		t.Errorf("the watcher of a got %q with %+v, want 1:a1 and a drop after revision 1", got, st)
+	}
+	if !ended {
+		t.Error("the OnEnd function of the dropped watcher was not called")
 	}
 	if got, st := takeAll(b, 1); got != "3:b" || st.Dropped {
-		t.Errorf("other keys: got %q, %+v", got, st)
+		t.Errorf("the watcher of b got %q with %+v, want 3:b and no drop", got, st)
 	}
 }
 
@@ -140,11 +143,14 @@ func TestKeepIsBounded(t *testing.T) {
 		s.apply(atomically("a"))
 	}
 	if n := len(h.kept.histories); n != maxKept {
-		t.Errorf("%d histories are waiting", n)
+		t.Errorf("%d histories are waiting, want %d", n, maxKept)
 	}
 	s.publish()
-	if got, st := takeAll(w, 1); got != "" || !st.Dropped || st.Delivered != 1 || h.Published() != s.state.Revision() {
-		t.Errorf("got %q, %+v, published %d", got, st, h.Published())
+	if got, st := takeAll(w, 1); got != "" || !st.Dropped || st.Delivered != 1 {
+		t.Errorf("the watcher got %q with %+v, want no messages and a drop after revision 1", got, st)
+	}
+	if got, want := h.Published(), s.state.Revision(); got != want {
+		t.Errorf("the published revision is %d, want %d", got, want)
 	}
 	w.Close()
 	s.apply(atomically("a"))

@@ -78,7 +78,7 @@ func (n *referenceHub) publish(revision int64, events []history.Event, large boo
 				count++
 			}
 		}
-		if len(w.queue) == n.messages || large && count == maxLarge {
+		if len(w.queue) == n.messages || (large && count == maxLarge) {
 			w.dropped, w.resume = true, revision-1
 			continue
 		}
@@ -234,11 +234,11 @@ func takeText(w *Watcher, dst []Message) ([]string, Status) {
 	for _, m := range dst[:n] {
 		var keys []string
 		for e := range Events(m) {
-			if key := e.Entry.Key; e.Deleted {
-				keys = append(keys, "-"+key)
-			} else {
-				keys = append(keys, key)
+			key := e.Entry.Key
+			if e.Deleted {
+				key = "-" + key
 			}
+			keys = append(keys, key)
 		}
 		got = append(got, fmt.Sprintf("%d:%s", m.Revision, strings.Join(keys, ",")))
 	}

@@ -126,8 +126,13 @@ func TestFilter(t *testing.T) {
 			feed()
 		}
 		for i, row := range rows {
-			if got, st := takeAll(watchers[i], 1+i%3); got != row.want || st.Delivered != 3 || st.Dropped || st.Closed {
-				t.Errorf("%s (together: %v): got %q, %+v, want %q", row.name, together, got, st, row.want)
+			got, st := takeAll(watchers[i], 1+i%3)
+			if got != row.want {
+				t.Errorf("%s (together: %v): the messages are %q, want %q", row.name, together, got, row.want)
+			}
+			if st.Delivered != 3 || st.Dropped || st.Closed {
+				t.Errorf("%s (together: %v): the status is %+v, want an open watcher at revision 3",
+					row.name, together, st)
 			}
 			for _, e := range []history.Event{event(1, "a"), event(2, "-b"), event(3, "-ab"), event(3, "b/x")} {
 				name := e.Entry.Key
@@ -139,7 +144,7 @@ func TestFilter(t *testing.T) {
 					return revision == fmt.Sprint(e.Revision) && slices.Contains(strings.Split(keys, ","), name)
 				})
 				if row.filter.Wants(&e) != want {
-					t.Errorf("%s: Wants(%s) is %v", row.name, name, !want)
+					t.Errorf("%s: Wants(%s) is %v, want %v", row.name, name, !want, want)
 				}
 			}
 			watchers[i].Close()
@@ -238,12 +243,12 @@ func TestDelivered(t *testing.T) {
 		{Delivered: 10},
 	} {
 		if _, st := w.Take(batch[:]); st != want {
-			t.Errorf("take %d: %+v, want %+v", i, st, want)
+			t.Errorf("the status after take %d is %+v, want %+v", i, st, want)
 		}
 	}
 	publish(h, 11, "b")
 	if n, st := w.Take(batch[:]); n != 0 || st.Delivered != 11 {
-		t.Errorf("%d, %+v", n, st)
+		t.Errorf("after a revision of another key, Take returned %d messages and %+v, want none and Delivered 11", n, st)
 	}
 }
 
@@ -270,13 +275,15 @@ func TestWake(t *testing.T) {
 	for name, end := range map[string]func(*Hub){"lost": (*Hub).Lost, "closed": (*Hub).Close} {
 		h = &Hub{}
 		w = add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 3)
-		if end(h); !awake() {
-			t.Errorf("%s: not woken", name)
+		end(h)
+		if !awake() {
+			t.Errorf("the watcher of a %s hub is not woken", name)
 		}
 	}
 	h = &Hub{}
 	h.Skip(5)
-	if w = add(t, h, Filter{}, 3); !awake() {
+	w = add(t, h, Filter{}, 3)
+	if !awake() {
 		t.Error("a watcher that has missed revisions is not woken")
 	}
 }
@@ -318,11 +325,14 @@ func TestFullQueueDrops(t *testing.T) {
 	publish(h, 6, "a")
 	takeAll(other, 4)
 	publish(h, 8, "a")
-	if got, st := takeAll(w, 2); got != "1:a 3:a 4:a" || !st.Dropped || st.Delivered != 5 || ended != 1 {
-		t.Errorf("got %q, %+v, %d calls", got, st, ended)
+	if got, st := takeAll(w, 2); got != "1:a 3:a 4:a" || !st.Dropped || st.Delivered != 5 {
+		t.Errorf("the slow watcher got %q with %+v, want 1:a 3:a 4:a and a drop after revision 5", got, st)
+	}
+	if ended != 1 {
+		t.Errorf("the OnEnd functions were called %d times, want 1", ended)
 	}
 	if got, st := takeAll(other, 2); got != "8:a" || st.Dropped {
-		t.Errorf("the other watcher got %q, %+v", got, st)
+		t.Errorf("the other watcher got %q with %+v, want 8:a and no drop", got, st)
 	}
 	w.OnEnd(func() { ended++ })
 	if ended != 2 {
@@ -379,11 +389,14 @@ func TestLostAndClose(t *testing.T) {
 	publish(h, 4, "a")
 	h.Lost()
 	publish(h, 10, "a")
-	if got, st := takeAll(behind, 1); got != "4:a" || !st.Dropped || st.Delivered != 4 || ended != 1 {
-		t.Errorf("got %q, %+v, %d calls", got, st, ended)
+	if got, st := takeAll(behind, 1); got != "4:a" || !st.Dropped || st.Delivered != 4 {
+		t.Errorf("after Lost, the watcher that is behind got %q with %+v, want 4:a and a drop after revision 4", got, st)
+	}
+	if ended != 1 {
+		t.Errorf("after Lost, the OnEnd function was called %d times, want 1", ended)
 	}
 	if got, st := takeAll(ahead, 1); got != "" || !st.Dropped || st.Delivered != 9 {
-		t.Errorf("got %q, %+v", got, st)
+		t.Errorf("after Lost, the watcher that is ahead got %q with %+v, want only a drop after revision 9", got, st)
 	}
 	behind.Close()
 	w := add(t, h, all, 10)
@@ -391,14 +404,17 @@ func TestLostAndClose(t *testing.T) {
 	publish(h, 11, "a")
 	h.Close()
 	if _, err := h.Add(all, 11); !errors.Is(err, errs.Stopping) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("after Close, Add returned %v, want %v", err, errs.Stopping)
 	}
 	publish(h, 12, "a")
-	if got, st := takeAll(w, 1); got != "11:a" || !st.Closed || st.Dropped || ended != 2 {
-		t.Errorf("got %q, %+v, %d calls", got, st, ended)
+	if got, st := takeAll(w, 1); got != "11:a" || !st.Closed || st.Dropped {
+		t.Errorf("after Close, the watcher got %q with %+v, want 11:a and Closed, but not Dropped", got, st)
+	}
+	if ended != 2 {
+		t.Errorf("after Close, the OnEnd functions were called %d times in total, want 2", ended)
 	}
 	if _, st := takeAll(ahead, 1); !st.Dropped || st.Closed {
-		t.Errorf("watcher that was dropped earlier: %+v", st)
+		t.Errorf("after Close, a watcher that was dropped earlier has %+v, want Dropped, but not Closed", st)
 	}
 	w.Close()
 	ahead.Close()
