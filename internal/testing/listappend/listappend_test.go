@@ -85,8 +85,12 @@ func TestCheck(t *testing.T) {
 		}},
 	} {
 		err := Check(x.history)
-		if x.want == "" && err != nil || x.want != "" && (err == nil || !strings.HasPrefix(err.Error(), x.want)) {
-			t.Errorf("%s: want %q, got %v", name, x.want, err)
+		if x.want == "" {
+			if err != nil {
+				t.Errorf("%s: Check returned %v, want nil", name, err)
+			}
+		} else if err == nil || !strings.HasPrefix(err.Error(), x.want) {
+			t.Errorf("%s: Check returned %v, want an error that starts with %q", name, err, x.want)
 		}
 	}
 }

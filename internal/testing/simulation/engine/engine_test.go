@@ -55,8 +55,14 @@ func TestRandFollowsItsSeed(t *testing.T) {
 			t.Fatalf("%v is not in [2ms, 5ms)", d)
 		}
 	}
-	if hits < 2200 || hits > 2800 || r.Chance(0) || r.Between(3*ms, 3*ms) != 3*ms {
-		t.Errorf("%d hits in 10000 attempts with probability 1/4", hits)
+	if hits < 2200 || hits > 2800 {
+		t.Errorf("%d hits in 10000 attempts with probability 1/4, want 2200 to 2800", hits)
+	}
+	if r.Chance(0) {
+		t.Error("Chance(0) is true, want false")
+	}
+	if d := r.Between(3*ms, 3*ms); d != 3*ms {
+		t.Errorf("Between(3ms, 3ms) is %v, want 3ms", d)
 	}
 }
 
@@ -99,8 +105,17 @@ func TestNet(t *testing.T) {
 					t.Fatalf("a message arrives %v before it is sent", at-f.Arrivals[0])
 				}
 			}
-			if lost != tt.lost || twice != tt.twice || overtaken != tt.overtaken || slowest > tt.slowest {
-				t.Errorf("lost %v twice %v overtaken %v slowest %v", lost, twice, overtaken, slowest)
+			if lost != tt.lost {
+				t.Errorf("a message was lost: %v, want %v", lost, tt.lost)
+			}
+			if twice != tt.twice {
+				t.Errorf("a message arrived twice: %v, want %v", twice, tt.twice)
+			}
+			if overtaken != tt.overtaken {
+				t.Errorf("a message was overtaken: %v, want %v", overtaken, tt.overtaken)
+			}
+			if slowest > tt.slowest {
+				t.Errorf("the slowest message took %v, want at most %v", slowest, tt.slowest)
 			}
 		})
 	}
@@ -180,7 +195,8 @@ func TestTrace(t *testing.T) {
 			"Text": func(l *Line) { l.Text += "!" },
 		} {
 			other := slices.Clone(lines)
-			if change(&other[i]); hash(other) == all {
+			change(&other[i])
+			if hash(other) == all {
 				t.Errorf("the hash does not depend on %s of line %d", name, i)
 			}
 		}
@@ -198,7 +214,7 @@ func TestTrace(t *testing.T) {
 		}
 	}
 	if tr.Len() != 3 || strings.Count(text.String(), "\n") != 3 {
-		t.Errorf("%d lines, text %q", tr.Len(), text.String())
+		t.Errorf("the trace has %d lines and the text %q, want 3 lines in both", tr.Len(), text.String())
 	}
 }
 
@@ -207,10 +223,10 @@ func TestCover(t *testing.T) {
 	c.Hit("a")
 	c.Add(Cover{"b": 2, "c": 0})
 	if got := c.Missing([]string{"d", "a", "c", "b"}); !slices.Equal(got, []string{"c", "d"}) {
-		t.Errorf("missing %v", got)
+		t.Errorf("the missing markers are %v, want [c d]", got)
 	}
 	if c["b"] != 2 || !slices.Equal(c.Names(), []string{"a", "b", "c"}) {
-		t.Errorf("%v", c)
+		t.Errorf("the counts are %v with the names %v, want 2 for b and the names [a b c]", c, c.Names())
 	}
 }
 
