@@ -35,8 +35,11 @@ func TestRaftIgnoresHeartbeatFields(t *testing.T) {
 		m = leader.rawReply(t, m)
 		m.Commit = nil // the follower does not have the leader's entries
 		for _, receiver := range []*testNode{newTestNode(t), leader} {
-			if m.GetIndex() != 0 || m.GetRejectHint() != 0 || m.GetVote() != 0 || m.GetReject() {
-				t.Errorf("raft uses a field that attachTimes overwrites: %v", m)
+			if m.GetIndex() != 0 || m.GetRejectHint() != 0 {
+				t.Errorf("raft sent %v, want no Index or RejectHint, which attachTimes overwrites", m)
+			}
+			if m.GetVote() != 0 || m.GetReject() {
+				t.Errorf("raft sent %v, want no Vote or Reject, which attachTimes overwrites", m)
 			}
 			proto.Merge(m, extra)
 			m.From, m.To = m.To, m.From // each test node is member 1

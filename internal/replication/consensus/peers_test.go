@@ -110,12 +110,15 @@ func TestUnreachableVotersAreLogged(t *testing.T) {
 		n.status.Members = x.table
 		respond(x.alive...)
 		logged := logs.TakeAll()
-		if x.logged == "" && len(logged) > 0 ||
-			x.logged != "" && (len(logged) != 1 || !strings.Contains(logged[0].Message, x.logged)) {
+		matches := len(logged) == 0
+		if x.logged != "" {
+			matches = len(logged) == 1 && strings.Contains(logged[0].Message, x.logged)
+		}
+		if !matches {
 			t.Errorf("%d voters, responses from %v: logged %v, want %q", len(x.table.Members), x.alive, logged, x.logged)
 		}
 		if got := n.status.AliveVoters; got != len(x.alive)+1 {
-			t.Errorf("%d voters count as alive, with responses from %v", got, x.alive)
+			t.Errorf("%d voters count as alive with responses from %v, want %d", got, x.alive, len(x.alive)+1)
 		}
 	}
 }

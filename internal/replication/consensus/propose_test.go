@@ -54,9 +54,14 @@ func TestLeaderDelaysBatch(t *testing.T) {
 			n.Tick()
 			n.settle(t)
 		}
-		if n.last() < first+2 || commits && n.last() != first+2 || n.Proposals.Waiting() != 0 || len(n.proposer.pendingProposals) != 0 {
-			t.Errorf("committed %v: %d more entries, want 2; %d own and %d forwarded proposals are waiting",
-				commits, n.last()-first, n.Proposals.Waiting(), len(n.proposer.pendingProposals))
+		if commits && n.last() != first+2 {
+			t.Errorf("the leader appended %d entries after the commit, want 2", n.last()-first)
+		}
+		if !commits && n.last() < first+2 {
+			t.Errorf("the leader appended %d entries after the second tick, want at least 2", n.last()-first)
+		}
+		if own, forwarded := n.Proposals.Waiting(), len(n.proposer.pendingProposals); own != 0 || forwarded != 0 {
+			t.Errorf("committed %v: %d own and %d forwarded proposals are waiting, want none", commits, own, forwarded)
 		}
 	}
 }
@@ -200,21 +205,25 @@ func TestClockWaitsForTheTerm(t *testing.T) {
 	former := overdue
 	former.Term--
 	n.setClock(former)
-	if n.advanceClock(); n.node.HasReady() {
+	n.advanceClock()
+	if n.node.HasReady() {
 		t.Error("a clock advance was proposed before an entry of the leader's own term was applied")
 	}
 	n.setClock(overdue)
 	n.Health.Store(Health{LeasesPaused: true})
-	if n.advanceClock(); !n.node.HasReady() {
+	n.advanceClock()
+	if !n.node.HasReady() {
 		t.Error("the first clock advance of a term was not proposed while leases are paused")
 	}
 	n.settle(t)
 	n.Now = func() time.Time { return time.Now().Add(time.Minute) }
-	if n.advanceClock(); n.node.HasReady() {
+	n.advanceClock()
+	if n.node.HasReady() {
 		t.Error("a second clock advance was proposed while leases are paused")
 	}
 	n.Health.Store(Health{LeasesPaused: false})
-	if n.advanceClock(); !n.node.HasReady() {
+	n.advanceClock()
+	if !n.node.HasReady() {
 		t.Error("no clock advance was proposed, although a deadline has passed")
 	}
 }

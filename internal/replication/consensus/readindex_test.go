@@ -81,7 +81,8 @@ func TestRefuseAndClose(t *testing.T) {
 	young := q.Join()
 	q.CloseBatch(2)
 	q.FailOlder(func(since uint64) bool { return since < 2 }, errTest)
-	if <-old.Done(); old.Err() != errTest || young.Err() != nil {
+	<-old.Done()
+	if old.Err() != errTest || young.Err() != nil {
 		t.Errorf("the old batch has error %v, the new one %v; want %v and none", old.Err(), young.Err(), errTest)
 	}
 	q.Next(3, 7)
@@ -90,7 +91,8 @@ func TestRefuseAndClose(t *testing.T) {
 	all = append(all, q.Join())
 	q.Close(errTest)
 	for i, b := range append(all, q.Join()) {
-		if <-b.Done(); b.Err() != errTest {
+		<-b.Done()
+		if b.Err() != errTest {
 			t.Errorf("batch %d has error %v, want %v", i, b.Err(), errTest)
 		}
 	}

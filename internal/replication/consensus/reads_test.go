@@ -36,7 +36,8 @@ func TestOwnReadWaitsForTheTerm(t *testing.T) {
 	n.leadership.Lead, n.leadership.State = 1, raft.StateLeader // as in the next Ready
 	n.leadership.Term = n.node.BasicStatus().GetTerm()
 	n.Reads.Join()
-	if n.reader.request(); !n.Reads.Pending(n.ticks) {
+	n.reader.request()
+	if !n.Reads.Pending(n.ticks) {
 		t.Fatal("the read was sent before an entry of this term was committed")
 	}
 	n.settle(t)
@@ -82,12 +83,24 @@ func TestReadsWithoutHeartbeats(t *testing.T) {
 				}
 			}
 			if (answer != nil) != row.immediately {
-				t.Fatalf("sent %v", n.sent)
+				t.Fatalf("the leader sent %v; answered immediately: %v, want %v",
+					n.sent, answer != nil, row.immediately)
+			}
+			if answer == nil {
+				return
 			}
 			st := n.node.BasicStatus()
-			if answer != nil && (answer.GetTo() != row.from || answer.GetTerm() != st.GetTerm() ||
-				answer.GetIndex() != st.GetCommit() || string(answer.Entries[0].Data) != "context") {
-				t.Errorf("answered %v", answer)
+			if answer.GetTo() != row.from {
+				t.Errorf("the answer goes to member %d, want %d", answer.GetTo(), row.from)
+			}
+			if answer.GetTerm() != st.GetTerm() {
+				t.Errorf("the answer has term %d, want %d", answer.GetTerm(), st.GetTerm())
+			}
+			if answer.GetIndex() != st.GetCommit() {
+				t.Errorf("the answer has index %d, want the commit index %d", answer.GetIndex(), st.GetCommit())
+			}
+			if got := string(answer.Entries[0].Data); got != "context" {
+				t.Errorf(`the answer has the context %q, want "context"`, got)
 			}
 		})
 	}
@@ -140,7 +153,10 @@ func TestFollowersForwardRenewals(t *testing.T) {
 	n.Reads.Join(70)
 	n.Reads.Join(60)
 	n.settle(t)
-	if len(n.sent) != 1 || n.sent[0].GetTo() != 2 || len(n.sent[0].Entries) != 3 || n.sent[0].Entries[2].GetIndex() != 60 {
-		t.Errorf("sent %v", n.sent)
+	if len(n.sent) != 1 || n.sent[0].GetTo() != 2 {
+		t.Fatalf("the follower sent %v, want one message to member 2", n.sent)
+	}
+	if entries := n.sent[0].Entries; len(entries) != 3 || entries[2].GetIndex() != 60 {
+		t.Errorf("the read request has the entries %v, want three, the last for lease 60", entries)
 	}
 }

@@ -116,7 +116,8 @@ func (n *testNode) play(t *testing.T, r *bytes.Reader, all []*raftpb.Message) bo
 		term++ // a message that was waiting may have made it campaign
 	default:
 		m := proto.Clone(all[next()%len(all)]).(*raftpb.Message)
-		if m.To = new(uint64(1)); m.GetFrom() == 1 && m.GetType() != raftpb.MsgTransferLeader {
+		m.To = new(uint64(1))
+		if m.GetFrom() == 1 && m.GetType() != raftpb.MsgTransferLeader {
 			m.From = new(uint64(2))
 		}
 		if op%8 >= 4 && m.GetTerm() != 0 {
@@ -250,10 +251,11 @@ func FuzzMemberChange(f *testing.F) {
 			n.ApplyChange(e)
 			m := n.table()
 			if err := m.Check(); err != nil {
-				t.Fatalf("%v: %+v", err, m)
+				t.Fatalf("the member table after the change is %+v, want a valid one: %v", m, err)
 			}
 			if m.ClusterID != table.ClusterID || len(m.Members)+len(m.Removed) > 4 {
-				t.Fatalf("one change resulted in %+v", m)
+				t.Fatalf("one change resulted in %+v, want the same cluster ID and at most 4 current or removed members",
+					m)
 			}
 		}
 		for range 3 {

@@ -200,7 +200,7 @@ func TestOwnMessagesReturn(t *testing.T) {
 	read.Term, read.Entries = nil, []*raftpb.Entry{{Data: []byte("context")}}
 	for _, m := range []*raftpb.Message{prop, read, message(raftpb.MsgTransferLeader, 1, 5)} {
 		if err := n.Check(m, n.header); err != nil {
-			t.Errorf("%v: %v", m.GetType(), err)
+			t.Errorf("Check returned %v for this member's own %v, want no error", err, m.GetType())
 		}
 	}
 	for _, typ := range []raftpb.MessageType{
@@ -291,8 +291,10 @@ func TestMessagesThatNeedState(t *testing.T) {
 				t.Errorf("raft received the append, and is in term %d", term)
 			}
 			n.receive(appendTo(3, 5, 3, 2, entry(4, 2), entry(5, 5))) // the committed entries are equal
-			if n.settle(t); n.last() != 5 || n.node.BasicStatus().GetTerm() != 5 {
-				t.Errorf("the log ends at entry %d, in term %d", n.last(), n.node.BasicStatus().GetTerm())
+			n.settle(t)
+			if n.last() != 5 || n.node.BasicStatus().GetTerm() != 5 {
+				t.Errorf("the log ends at entry %d in term %d, want entry 5 in term 5",
+					n.last(), n.node.BasicStatus().GetTerm())
 			}
 		},
 		"an append differs after an equal entry": func(t *testing.T, n *testNode) {
@@ -363,8 +365,10 @@ func TestMessagesThatNeedState(t *testing.T) {
 			m.Commit = new(uint64(6))
 			n.receive(m)
 			n.receive(message(raftpb.MsgTimeoutNow, 2, 2)) // before the append is processed
-			if n.settle(t); n.node.BasicStatus().RaftState != raft.StateCandidate {
-				t.Errorf("it did not campaign: its state is %v", n.node.BasicStatus().RaftState)
+			n.settle(t)
+			if n.node.BasicStatus().RaftState != raft.StateCandidate {
+				t.Errorf("the member's state after the transfer is %v, want a candidate",
+					n.node.BasicStatus().RaftState)
 			}
 		},
 		"a transfer request to a follower": func(t *testing.T, n *testNode) {

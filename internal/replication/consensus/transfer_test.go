@@ -81,8 +81,11 @@ func TestNoTransferIfAllDisksStall(t *testing.T) {
 			report.syncTime = stalled
 		}
 		n.work(t, 100*ms, report, report)
-		if len(n.campaigns()) > 0 || stalled > 2*time.Second && n.status.HangsAloneFor > 0 {
-			t.Fatalf("the leader gives up its leadership or its clients after %v", stalled)
+		if got := n.campaigns(); len(got) > 0 {
+			t.Fatalf("after a stall of %v, the leader has asked for the campaigns %v, want none", stalled, got)
+		}
+		if stalled > 2*time.Second && n.status.HangsAloneFor > 0 {
+			t.Fatalf("after a stall of %v on all disks, HangsAloneFor is %v, want 0", stalled, n.status.HangsAloneFor)
 		}
 	}
 }

@@ -53,8 +53,10 @@ func TestFollowerWithHungDisk(t *testing.T) {
 	n.hung = true
 	n.take(t, appendAfterFirst(entry(2, 2)))
 	n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"}), n.ticks)
-	if n.settle(t); n.applied != 2 || len(n.sent) > 0 {
-		t.Errorf("applied entry %d, and sent %v", n.applied, n.sent)
+	n.settle(t)
+	if n.applied != 2 || len(n.sent) > 0 {
+		t.Errorf("before the sync, the follower applied entry %d and sent %v, want entry 2 and no messages",
+			n.applied, n.sent)
 	}
 	n.wait(t, 5*time.Second)
 	isOther := func(m *raftpb.Message) bool { return m.GetType() != raftpb.MsgProp }
@@ -65,10 +67,11 @@ func TestFollowerWithHungDisk(t *testing.T) {
 	beat.Index = new(uint64(77))
 	n.take(t, beat)
 	if m := n.lastSent(raftpb.MsgHeartbeatResp); m.GetIndex() != 77 || m.GetRejectHint() != 4.9e6 || m.GetVote() != 50 {
-		t.Errorf("the response to a heartbeat is %v", m)
+		t.Errorf("the response to a heartbeat is %v, want Index 77, RejectHint 4900000 and Vote 50", m)
 	}
-	if n.resumeDisk(t); n.lastSent(raftpb.MsgAppResp).GetIndex() != 2 {
-		t.Errorf("sent %v after the sync", n.sent)
+	n.resumeDisk(t)
+	if n.lastSent(raftpb.MsgAppResp).GetIndex() != 2 {
+		t.Errorf("after the sync, the follower sent %v, want an acknowledgment of entry 2", n.sent)
 	}
 }
 
@@ -80,11 +83,13 @@ func TestElectionWaitsForOwnDisk(t *testing.T) {
 	n.take(t, message(raftpb.MsgTimeoutNow, 2, 1))
 	n.take(t, message(raftpb.MsgVoteResp, 2, 2))
 	n.take(t, message(raftpb.MsgVoteResp, 3, 2))
-	if n.wait(t, 5*time.Second); n.leadership.State != raft.StateCandidate {
-		t.Errorf("%+v before the sync", n.leadership)
+	n.wait(t, 5*time.Second)
+	if n.leadership.State != raft.StateCandidate {
+		t.Errorf("the state before the sync is %+v, want a candidate", n.leadership)
 	}
-	if n.resumeDisk(t); !n.isLeader() || n.leadership.Term != 2 {
-		t.Errorf("%+v after the sync", n.leadership)
+	n.resumeDisk(t)
+	if !n.isLeader() || n.leadership.Term != 2 {
+		t.Errorf("the state after the sync is %+v, want the leader of term 2", n.leadership)
 	}
 }
 
@@ -106,11 +111,24 @@ func TestChangeWaitsForLeadersDisk(t *testing.T) {
 	n.changer.attempt(NewChangeRequest(t.Context(), membership.TableChange{Op: membership.OpPromote}))
 	n.follow(t, 1, 2, 3)
 	told := func(m *raftpb.Message) bool { return m.GetCommit() == index }
-	if n.applied == index || slices.ContainsFunc(n.sent, told) || n.last() != index {
-		t.Error("before the sync, the change was applied or announced, or an entry was appended")
+	if n.applied == index {
+		t.Errorf("the change at entry %d was applied before the sync, want it to wait", index)
 	}
-	if n.resumeDisk(t); n.applied != index || !slices.ContainsFunc(n.sent, told) || n.last() == index {
-		t.Error("after the sync, the change was not applied or announced, or nothing was appended")
+	if slices.ContainsFunc(n.sent, told) {
+		t.Errorf("before the sync, the leader sent %v, want no message with commit index %d", n.sent, index)
+	}
+	if n.last() != index {
+		t.Errorf("before the sync, the log ends at entry %d, want still %d", n.last(), index)
+	}
+	n.resumeDisk(t)
+	if n.applied != index {
+		t.Errorf("after the sync, the applied index is %d, want that of the change, %d", n.applied, index)
+	}
+	if !slices.ContainsFunc(n.sent, told) {
+		t.Errorf("after the sync, the leader sent %v, want a message with commit index %d", n.sent, index)
+	}
+	if n.last() == index {
+		t.Errorf("after the sync, the log still ends at entry %d, want more entries", index)
 	}
 }
 
@@ -124,8 +142,15 @@ func TestSnapshotOvertakesChange(t *testing.T) {
 	m := message(raftpb.MsgSnap, 2, 2)
 	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
 	n.take(t, m)
-	if n.resumeDisk(t); n.applied != 0 || n.status.Last != 7 || n.lastSent(raftpb.MsgAppResp).GetIndex() != 7 {
-		t.Errorf("applied entry %d; the disk has entry %d; sent %v", n.applied, n.status.Last, n.sent)
+	n.resumeDisk(t)
+	if n.applied != 0 {
+		t.Errorf("the follower applied entry %d, want none because the snapshot replaces it", n.applied)
+	}
+	if n.status.Last != 7 {
+		t.Errorf("the last entry on disk is %d, want 7", n.status.Last)
+	}
+	if n.lastSent(raftpb.MsgAppResp).GetIndex() != 7 {
+		t.Errorf("the follower sent %v, want an acknowledgment of entry 7", n.sent)
 	}
 }
 
@@ -143,8 +168,9 @@ func TestUnsavedBytesAreBounded(t *testing.T) {
 		t.Errorf("%d proposals are waiting, want 2", got)
 	}
 	n.resumeDisk(t)
-	if n.follow(t, 2, 2, 3); n.Proposals.Waiting() > 0 {
-		t.Error("proposals are still waiting after the sync")
+	n.follow(t, 2, 2, 3)
+	if n.Proposals.Waiting() > 0 {
+		t.Errorf("%d proposals are waiting after the sync, want 0", n.Proposals.Waiting())
 	}
 }
 
@@ -230,11 +256,13 @@ func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 		n.work(t, 100*ms, peerReport{syncTime: time.Hour}, peerReport{syncTime: time.Hour})
 	}
 	if n.status.SyncTime != n.syncTime || n.hangsFor() != 0 {
-		t.Errorf("the sync time is %d, and a write hangs for %v", n.status.SyncTime, n.hangsFor())
+		t.Errorf("the sync time is %v, and a write hangs for %v; want %v and 0",
+			n.status.SyncTime, n.hangsFor(), n.syncTime)
 	}
 	n.syncTime = ms
-	if n.follow(t, 2*int(n.ticksIn(recheckAfter))+4, 2, 3); n.status.SyncTime != ms {
-		t.Errorf("the sync time is still %d", n.status.SyncTime)
+	n.follow(t, 2*int(n.ticksIn(recheckAfter))+4, 2, 3)
+	if n.status.SyncTime != ms {
+		t.Errorf("the sync time after the disk has recovered is %v, want %v", n.status.SyncTime, ms)
 	}
 }
 
@@ -245,11 +273,13 @@ func TestReadAtNewLeader(t *testing.T) {
 	n.lead(t)
 	read := message(raftpb.MsgReadIndex, 2, 0)
 	read.Entries = []*raftpb.Entry{{Data: []byte("context")}}
-	if n.take(t, read); n.lastSent(raftpb.MsgReadIndexResp) != nil {
-		t.Error("answered before the commit")
+	n.take(t, read)
+	if n.lastSent(raftpb.MsgReadIndexResp) != nil {
+		t.Errorf("before the commit, the leader sent %v, want no answer to the read", n.sent)
 	}
-	if n.acknowledge(t, 2, n.last()); n.lastSent(raftpb.MsgReadIndexResp).GetIndex() != n.last() {
-		t.Errorf("sent %v after the commit", n.sent)
+	n.acknowledge(t, 2, n.last())
+	if n.lastSent(raftpb.MsgReadIndexResp).GetIndex() != n.last() {
+		t.Errorf("after the commit, the leader sent %v, want an answer with read index %d", n.sent, n.last())
 	}
 }
 

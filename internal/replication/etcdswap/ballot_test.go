@@ -316,7 +316,7 @@ func (s scenario) search(t *testing.T) (states, decided int) {
 		}
 
 		if err := s.check(w, stuck); err != nil {
-			t.Fatalf("%v: %+v", err, describe(w))
+			t.Fatalf("the search reached an invalid state: %v: %+v", err, describe(w))
 		}
 		if w.winners != 0 {
 			decided++

@@ -330,12 +330,13 @@ func TestSteps(t *testing.T) {
 		t.Helper()
 		pending, err := d.Pending(false)
 		if !pending || err != nil {
-			t.Fatalf("%s: pending is %v: %v", when, pending, err)
+			t.Fatalf("%s: Pending returned %v, %v; want true", when, pending, err)
 		}
 		s, data, err := read(t, d, etcdsnap.Limits{})
 		must(t, err)
-		if got := summarize(s, data); got != "term 2, index 11, revision 3: key=logged" {
-			t.Errorf("%s: %s", when, got)
+		const want = "term 2, index 11, revision 3: key=logged"
+		if got := summarize(s, data); got != want {
+			t.Errorf("%s: etcd's files contain %q, want %q", when, got, want)
 		}
 		must(t, d.LockOut())
 		if db, err := bbolt.Open(d.path(database), 0o600, nil); err == nil {

@@ -83,19 +83,22 @@ func TestBatchOfARemovedMember(t *testing.T) {
 func TestNoSnapshotAfterAFailure(t *testing.T) {
 	f, snapshots := newTestFSM()
 	f.Data.State.SetApplied(1)
-	if f.Snapshot(); *snapshots != 1 {
-		t.Fatalf("%d snapshots of good data", *snapshots)
+	f.Snapshot()
+	if *snapshots != 1 {
+		t.Fatalf("%d snapshots of good data were started, want 1", *snapshots)
 	}
 	f.SnapshotEnded(Snapshot{})
 	bad := &Commit{Entries: []*raftpb.Entry{{Index: new(uint64(2)), Data: []byte("no batch")}}}
 	if err := f.Process(bad); err == nil {
-		t.Error("garbage was applied")
+		t.Error("Process accepted an entry that is not a batch, want an error")
 	}
-	if f.commit(t, nil); f.Shared.Applied.At() != 0 {
-		t.Error("a later entry was applied")
+	f.commit(t, nil)
+	if f.Shared.Applied.At() != 0 {
+		t.Errorf("the applied index after a failure is %d, want 0", f.Shared.Applied.At())
 	}
-	if f.Snapshot(); *snapshots != 1 {
-		t.Errorf("%d snapshots after an entry that cannot be applied", *snapshots)
+	f.Snapshot()
+	if *snapshots != 1 {
+		t.Errorf("the snapshot count after an entry that cannot be applied is %d, want still 1", *snapshots)
 	}
 }
 
@@ -154,9 +157,14 @@ func TestLoadedDataIsPublished(t *testing.T) {
 	old, _ := newTestFSM()
 	old.Data.State.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k", Value: make([]byte, 1000)}}}, nil)
 	f := New(old.Options, old.members, &storage.Loaded{State: old.Data.State})
-	at, rev, size := f.Shared.Applied.At(), f.Shared.Revision.At(), f.Quota.Data()
-	if at != 9 || rev != 1 || size < 1000 || f.Data.MaxClockAhead < 100*time.Millisecond {
-		t.Errorf("revision %d at entry %d, with %d bytes; clock advances can be %v ahead", rev, at, size, f.Data.MaxClockAhead)
+	if at, rev := f.Shared.Applied.At(), f.Shared.Revision.At(); at != 9 || rev != 1 {
+		t.Errorf("the loaded data is published as revision %d at entry %d, want revision 1 at entry 9", rev, at)
+	}
+	if size := f.Quota.Data(); size < 1000 {
+		t.Errorf("the quota counts %d bytes of data, want at least 1000", size)
+	}
+	if f.Data.MaxClockAhead < 100*time.Millisecond {
+		t.Errorf("MaxClockAhead is %v, want at least 100ms", f.Data.MaxClockAhead)
 	}
 }
 
@@ -177,8 +185,12 @@ func TestCompactionReleasesViews(t *testing.T) {
 	})
 	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpDropHistory, Revision: 2}}}, nil)
 	err = errors.Join(err, f.Process(&Commit{Entries: []*raftpb.Entry{{Index: new(uint64(3)), Term: new(uint64(1))}}}))
-	if runtime.GC(); err != nil || value.Value() != nil {
-		t.Errorf("in memory: %v; error: %v", value.Value() != nil, err)
+	if err != nil {
+		t.Fatalf("the read and the commit returned %v, want no error", err)
+	}
+	runtime.GC()
+	if value.Value() != nil {
+		t.Error("the value of a compacted revision is still in memory, want it freed")
 	}
 	runtime.KeepAlive(f)
 }
@@ -232,15 +244,25 @@ func TestOldDataIsFreedFirst(t *testing.T) {
 		synctest.Wait()
 		start := time.Now()
 		f.Disk = &snapshotDisk{state: kv.NewState(), reading: func() {
-			_, known := f.Data.Token("t")
-			if old.Value() != nil || f.Data.TryRLock() || !known || !f.Data.NeedsToken() || f.Data.Summary().Keys != 2 {
-				t.Errorf("old data in memory: %v; tokens: %v; %+v", old.Value() != nil, f.Data.Tokens(), f.Data.Summary())
+			if old.Value() != nil {
+				t.Error("the old data is in memory while the snapshot is read, want it freed")
+			}
+			if f.Data.TryRLock() {
+				t.Error("the data is readable while the snapshot is read, want it locked")
+			}
+			if _, known := f.Data.Token("t"); !known || !f.Data.NeedsToken() {
+				t.Errorf("while the snapshot is read, the token is known: %v, and required: %v; want both",
+					known, f.Data.NeedsToken())
+			}
+			if got := f.Data.Summary().Keys; got != 2 {
+				t.Errorf("the summary has %d keys while the snapshot is read, want the old 2", got)
 			}
 		}}
 		if err := f.Process(&Commit{Snapshot: &storage.SnapshotHeader{Index: 9}}); err != nil || f.Data.NeedsToken() {
-			t.Errorf("the new data is not used: %v", err)
+			t.Errorf("Process returned %v, and NeedsToken is %v; want the new data, without tokens",
+				err, f.Data.NeedsToken())
 		} else if took := time.Since(start); took != time.Second {
-			t.Errorf("the old data was held for %v", took)
+			t.Errorf("replacing the data took %v, want 1s", took)
 		}
 	})
 }
@@ -481,8 +503,9 @@ func TestSuspectDataIsReplaced(t *testing.T) {
 	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "wrong"})
 	f.becomeSuspect(t)
 	f.commit(t, entry)
-	if f.Snapshot(); *snapshots != 0 {
-		t.Error("a snapshot was started")
+	f.Snapshot()
+	if *snapshots != 0 {
+		t.Errorf("%d snapshots of suspect data were started, want 0", *snapshots)
 	}
 	right := kv.NewState()
 	right.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "right"}}}, nil)
@@ -522,8 +545,9 @@ func TestSnapshotsFollowTheLog(t *testing.T) {
 		f.Config.SnapshotBytes, f.Config.SnapshotEntries = 10*changeBytes, f.Config.SnapshotEntries+uint64(x.flag)
 		f.SnapshotEnded(Snapshot{Bytes: int64(x.last)})
 		for n := 1; n <= x.want; n++ {
-			if f.commit(t, nil); (*snapshots > 0) != (n == x.want) {
-				t.Fatalf("%+v: %d snapshots after %d entries", x, *snapshots, n)
+			f.commit(t, nil)
+			if (*snapshots > 0) != (n == x.want) {
+				t.Fatalf("%+v: %d snapshots after %d entries, want the first after %d", x, *snapshots, n, x.want)
 			}
 		}
 	}
@@ -575,12 +599,14 @@ func TestPostponedSnapshotIsRetried(t *testing.T) {
 		f.Disk = writingDisk{err: syscall.ENOSPC}
 		f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
 		f.SnapshotEnded(<-f.Written)
-		if f.commit(t, nil); *snapshots != 0 {
-			t.Error("it was retried immediately")
+		f.commit(t, nil)
+		if *snapshots != 0 {
+			t.Errorf("%d snapshots were started right after one was postponed, want 0", *snapshots)
 		}
 		time.Sleep(snapshotRetry)
-		if f.commit(t, nil); *snapshots != 1 {
-			t.Error("it was not retried")
+		f.commit(t, nil)
+		if *snapshots != 1 {
+			t.Errorf("%d snapshots were started %v after one was postponed, want 1", *snapshots, snapshotRetry)
 		}
 	})
 }
@@ -589,8 +615,9 @@ func TestPostponedSnapshotIsRetried(t *testing.T) {
 func TestClockRunsForIdempotencyKeys(t *testing.T) {
 	f, _ := newTestFSM()
 	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}})
-	if f.commit(t, entry); !f.Shared.Status.Load().Clock.Active {
-		t.Error("the clock is stopped")
+	f.commit(t, entry)
+	if !f.Shared.Status.Load().Clock.Active {
+		t.Error("the lease clock is stopped after a put with an idempotency key, want it to run")
 	}
 }
 

@@ -89,7 +89,9 @@ func (c *fakeCluster) serve(id uint64, w http.ResponseWriter, r *http.Request) {
 		if err == nil && !c.mu.noLeader {
 			err = c.applyLocked(req.Change())
 		}
-		if c.mu.lose--; c.mu.lose >= 0 || c.mu.noLeader || err != nil && !errors.Is(err, membership.ErrNoChange) {
+		c.mu.lose--
+		failed := err != nil && !errors.Is(err, membership.ErrNoChange)
+		if c.mu.lose >= 0 || c.mu.noLeader || failed {
 			http.Error(w, fmt.Sprint("timeout, or ", err), http.StatusServiceUnavailable)
 			return
 		}
@@ -158,8 +160,10 @@ func (c *fakeCluster) start() (*storage.Loaded, error) {
 	defer cancel(nil)
 	core, logs := observer.New(zap.InfoLevel)
 	log := zap.New(core, zap.Hooks(func(e zapcore.Entry) error {
-		if waits := logs.FilterMessageSnippet("waiting for ").All(); strings.HasPrefix(e.Message, "waiting for ") {
-			if c.onWait(); len(waits) > c.maxWaits {
+		if strings.HasPrefix(e.Message, "waiting for ") {
+			waits := logs.FilterMessageSnippet("waiting for ").All()
+			c.onWait()
+			if len(waits) > c.maxWaits {
 				cancel(fmt.Errorf("%s: %v", e.Message, waits[len(waits)-1].ContextMap()["error"]))
 			}
 		}
@@ -195,8 +199,15 @@ func (c *fakeCluster) startsAs(id uint64) {
 		r, err := c.start()
 		must(c.t, err)
 		self, _ := c.table().Current(1)
-		if r.Meta.MemberID != id || self.ID != id || self.InstanceID != r.Meta.Number || r.Last() != 0 {
-			c.t.Fatalf("started with %+v as %+v, want member %d", r.Meta, self, id)
+		if r.Meta.MemberID != id || self.ID != id {
+			c.t.Fatalf("the member has ID %d on disk and %d in the member table, want %d", r.Meta.MemberID, self.ID, id)
+		}
+		if self.InstanceID != r.Meta.Number {
+			c.t.Fatalf("the member table has the instance ID %d, want the one on disk, %d",
+				self.InstanceID, r.Meta.Number)
+		}
+		if r.Last() != 0 {
+			c.t.Fatalf("the log of member %d ends at entry %d, want an empty log", id, r.Last())
 		}
 	}
 	_, err := os.Stat(filepath.Join(c.cfg.DataDir, "old", "wal"))
@@ -436,8 +447,15 @@ func TestIdentify(t *testing.T) {
 	c := newFakeCluster(t, 3)
 	c.retire()
 	c.startsAs(4)
-	if got := Identify(c.cfg); got.ID != 4 || got.FlagID != 1 || got.PeerURL() != c.cfg.PeerURL() || c.cfg.Cluster[0].ID != 1 {
-		t.Errorf("member %d with --id %d and --cluster %v", got.ID, got.FlagID, got.Cluster)
+	got := Identify(c.cfg)
+	if got.ID != 4 || got.FlagID != 1 {
+		t.Errorf("Identify returned member %d with --id %d, want member 4 with --id 1", got.ID, got.FlagID)
+	}
+	if got.PeerURL() != c.cfg.PeerURL() {
+		t.Errorf("Identify returned the peer URL %s, want %s", got.PeerURL(), c.cfg.PeerURL())
+	}
+	if id := c.cfg.Cluster[0].ID; id != 1 {
+		t.Errorf("the caller's --cluster starts with member %d after Identify, want still 1", id)
 	}
 	c.cfg.Rename(4)
 	c.startsAs(4)

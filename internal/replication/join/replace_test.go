@@ -75,8 +75,12 @@ func TestReplace(t *testing.T) {
 		n := &Joiner{Number: instanceID, MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
 		got, err := n.poll(t.Context())
 		if x.want == 0 {
-			if got != nil || err == nil || !strings.Contains(err.Error(), "to add it") || changes != 0 {
-				t.Errorf("%s: %v, %v, %d changes", x.name, got, err, changes)
+			if err == nil || !strings.Contains(err.Error(), "to add it") {
+				t.Errorf("%s: poll returned the error %v, want one that says how to add the member", x.name, err)
+			}
+			if got != nil || changes != 0 {
+				t.Errorf("%s: poll returned the table %v after %d changes, want no table and no changes",
+					x.name, got, changes)
 			}
 			continue
 		}

@@ -240,7 +240,8 @@ func (s *site) until(what string, ok func() bool) {
 	s.t.Helper()
 	defer func() { // also runs after a timeout
 		for id, r := range s.runs {
-			if cluster, reason := r.state(); s.t.Failed() {
+			cluster, reason := r.state()
+			if s.t.Failed() {
 				s.t.Logf("member %d: cluster %x, %s", id, cluster, reason)
 			}
 		}
@@ -398,8 +399,15 @@ func TestBumpRevision(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if data.Revision() != 12 || data.History().Compacted() != 12 || data.Len() != 1 || token == without {
-		t.Errorf("%d keys at revision %d, compacted %d, token %s", data.Len(), data.Revision(), data.History().Compacted(), token)
+	if data.Revision() != 12 || data.History().Compacted() != 12 {
+		t.Errorf("the data is at revision %d and compacted to %d, want 12 for both",
+			data.Revision(), data.History().Compacted())
+	}
+	if data.Len() != 1 {
+		t.Errorf("the data has %d keys, want 1", data.Len())
+	}
+	if token == without {
+		t.Errorf("the token is %s with and without --bump-revision, want different ones", token)
 	}
 	if lease, _ := data.Lease(1); lease.Keys != 1 {
 		t.Error("the key has lost its lease ID")

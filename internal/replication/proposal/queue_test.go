@@ -100,7 +100,8 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	q := NewQueue(1, 1, 1<<20, func() { woken++ })
 	open := func() {
 		t.Helper()
-		if q.Add(put(1), 0); !q.CanOpen(false) {
+		q.Add(put(1), 0)
+		if !q.CanOpen(false) {
 			t.Fatalf("CanOpen does not allow batch %d", q.seq.Load()+1)
 		}
 		q.Next()
@@ -157,8 +158,18 @@ func TestOverdue(t *testing.T) {
 			}
 		}
 		got := q.Overdue(x.now)
-		if len(got) != x.want || x.want == 2 && (got[0].seq != 1 || got[1].seq != 3 || len(q.Open()) != 2) {
-			t.Errorf("%s: %d batches are proposed again, want %d; %d are open", name, len(got), x.want, len(q.Open()))
+		if len(got) != x.want {
+			t.Errorf("%s: %d batches are proposed again, want %d", name, len(got), x.want)
+			continue
+		}
+		if x.want != 2 {
+			continue
+		}
+		if got[0].seq != 1 || got[1].seq != 3 {
+			t.Errorf("%s: batches %d and %d are proposed again, want 1 and 3", name, got[0].seq, got[1].seq)
+		}
+		if open := len(q.Open()); open != 2 {
+			t.Errorf("%s: %d batches are open, want 2", name, open)
 		}
 	}
 	q := NewQueue(1, 1, 1<<20, func() {})
@@ -202,7 +213,8 @@ func TestAppliedBatchIsNotRequeued(t *testing.T) {
 	q.Add(put(1), 1)
 	b := q.Next()
 	q.applied(b.seq)
-	if q.Requeue(b); q.Waiting() != 0 {
-		t.Error("a command that was applied is waiting to be proposed")
+	q.Requeue(b)
+	if q.Waiting() != 0 {
+		t.Errorf("%d commands are waiting after an applied batch was requeued, want 0", q.Waiting())
 	}
 }

@@ -125,7 +125,8 @@ func TestTick(t *testing.T) {
 			tc.prepare(p)
 			var got []uint64
 			for _, m := range p.handshakes[b].Tick(tc.tick, []uint64{1, 2, 3}) {
-				if got = append(got, m.GetTo()); m.GetType() != Hello || m.GetFrom() != 2 {
+				got = append(got, m.GetTo())
+				if m.GetType() != Hello || m.GetFrom() != 2 {
 					t.Errorf("%v is not a hello from member 2", m)
 				}
 			}
@@ -143,8 +144,14 @@ func TestForwardedMessage(t *testing.T) {
 	m := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(idOf(c)), To: new(idOf(a))}
 	header{member: idOf(c)}.attach(m)
 	admit, _, err := p.send(b, m)
-	if sender, ok := Sender(m); !admit || err != nil || !ok || sender != idOf(b) {
-		t.Errorf("admitted: %v, error: %v, sender: %d, %v", admit, err, sender, ok)
+	if err != nil {
+		t.Fatalf("sending the forwarded proposal returned %v, want no error", err)
+	}
+	if !admit {
+		t.Error("the forwarded proposal was rejected, want it admitted")
+	}
+	if sender, ok := Sender(m); !ok || sender != idOf(b) {
+		t.Errorf("Sender returned %d, %v; want the forwarding member, %d", sender, ok, idOf(b))
 	}
 }
 
@@ -168,8 +175,14 @@ func TestMalformedHeader(t *testing.T) {
 	} {
 		m.ProtoReflect().SetUnknown(tc.unknown)
 		admit, reply, err := p.handshakes[a].Receive(m)
-		if _, ok := Sender(m); ok != tc.want || admit != tc.want || reply != nil || err != nil {
-			t.Errorf("%s: has a sender: %v, admitted: %v, reply: %v, error: %v", tc.name, ok, admit, reply, err)
+		if reply != nil || err != nil {
+			t.Errorf("%s: Receive returned the reply %v and the error %v, want neither", tc.name, reply, err)
+		}
+		if admit != tc.want {
+			t.Errorf("%s: the message is admitted: %v, want %v", tc.name, admit, tc.want)
+		}
+		if _, ok := Sender(m); ok != tc.want {
+			t.Errorf("%s: the message has a sender: %v, want %v", tc.name, ok, tc.want)
 		}
 	}
 }

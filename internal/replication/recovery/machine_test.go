@@ -57,7 +57,7 @@ type evidence struct {
 func (e evidence) proves(rollbacks uint8) bool { return e.lostBy != 0 && e.lostBy <= rollbacks }
 
 func (e *evidence) add(other evidence) {
-	if e.lostBy == 0 || other.lostBy != 0 && other.lostBy < e.lostBy {
+	if e.lostBy == 0 || (other.lostBy != 0 && other.lostBy < e.lostBy) {
 		e.lostBy = other.lostBy
 	}
 	e.rollbacks = max(e.rollbacks, other.rollbacks)
@@ -321,7 +321,8 @@ func (l *lab) drain(machines []*machine, queue ...*packet) {
 			return
 		}
 		out := l.deliver(machines[queue[i].to], queue[i])
-		if machines[queue[i].to] = out.receiver; out.reply != nil {
+		machines[queue[i].to] = out.receiver
+		if out.reply != nil {
 			queue = append(queue, out.reply)
 		}
 	}

@@ -131,7 +131,7 @@ func runSearches(t *testing.T, searches []passingSearch) {
 		t.Run(s.name, func(t *testing.T) {
 			r := s.search.run(defect{})
 			if r.violation != "" {
-				t.Fatalf("%s:\n%s", r.violation, r.trace)
+				t.Fatalf("the search found the violation %q, want none; the steps are:\n%s", r.violation, r.trace)
 			}
 			for _, m := range s.milestones {
 				if !r.reached[m] {

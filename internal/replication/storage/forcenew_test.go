@@ -82,10 +82,20 @@ func TestForceNewCluster(t *testing.T) {
 func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 	t.Helper()
 	table := r.Table()
-	if !slices.Equal(table.Voters(), []uint64{1}) ||
-		!table.WasRemoved(old.ClusterID, 2) || !table.WasRemoved(old.ClusterID, 3) ||
-		table.ClusterID == old.ClusterID || r.Meta.ClusterID != table.ClusterID || r.Hard.GetCommit() != r.Last() {
-		t.Errorf("table %+v, log of cluster %x, hard state %v", table, r.Meta.ClusterID, r.Hard)
+	if got := table.Voters(); !slices.Equal(got, []uint64{1}) {
+		t.Errorf("the voters are %v, want only member 1", got)
+	}
+	if !table.WasRemoved(old.ClusterID, 2) || !table.WasRemoved(old.ClusterID, 3) {
+		t.Errorf("the member table is %+v, want members 2 and 3 of the old cluster to be removed", table)
+	}
+	if table.ClusterID == old.ClusterID {
+		t.Errorf("the cluster ID is still %x, want a new one", table.ClusterID)
+	}
+	if r.Meta.ClusterID != table.ClusterID {
+		t.Errorf("the log belongs to cluster %x, want %x as in the member table", r.Meta.ClusterID, table.ClusterID)
+	}
+	if r.Hard.GetCommit() != r.Last() {
+		t.Errorf("the commit index is %d, want the last entry, %d", r.Hard.GetCommit(), r.Last())
 	}
 	for _, e := range r.Entries {
 		if e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 {
@@ -101,9 +111,14 @@ func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 	// Clients of the lost members have seen revisions and lease IDs that are not in this log.
 	grant := &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Minute}}}
 	lease := r.State.Apply(r.Last()+1, grant, nil)[0].Lease.ID
-	e, ok := r.State.Get("k")
-	if !ok || e.Version != int64(last-1) || r.State.Revision() < kv.SpareRevisions || lease < kv.SpareRevisions {
-		t.Errorf("%+v at revision %d, and a new lease with the ID %d", e, r.State.Revision(), lease)
+	if e, ok := r.State.Get("k"); !ok || e.Version != int64(last-1) {
+		t.Errorf("Get returned %+v, %v; want version %d", e, ok, last-1)
+	}
+	if got := r.State.Revision(); got < kv.SpareRevisions {
+		t.Errorf("the revision is %d, want at least %d", got, int64(kv.SpareRevisions))
+	}
+	if lease < kv.SpareRevisions {
+		t.Errorf("a new lease has the ID %d, want at least %d", lease, int64(kv.SpareRevisions))
 	}
 }
 

@@ -166,7 +166,7 @@ func TestWriteWithoutHardStateIsDropped(t *testing.T) {
 	disktest.Rewrite(t, filepath.Join(w.dir, "synced"), func([]byte) []byte { return mark })
 	for range 2 {
 		if last, err := w.reload(t, w.dir); err != nil || last != 10 {
-			t.Errorf("%d, %v", last, err)
+			t.Errorf("loading a log whose last write has no hard state returned entry %d, %v; want entry 10", last, err)
 		}
 	}
 }
@@ -191,7 +191,7 @@ func TestForgedEntries(t *testing.T) {
 	})
 	disktest.Rewrite(t, filepath.Join(w.dir, "synced"), func([]byte) []byte { return mark })
 	if last, err := w.reload(t, w.dir); err != nil || last != 10 {
-		t.Errorf("%d, %v", last, err)
+		t.Errorf("loading a log with forged entries in a torn write returned entry %d, %v; want entry 10", last, err)
 	}
 }
 
@@ -207,7 +207,7 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 		must(t, errors.Join(os.MkdirAll(filepath.Dir(f), 0o700), os.WriteFile(f, nil, 0o600)))
 	}
 	if last, err := w.reload(t, mine); err != nil || last != 10 {
-		t.Errorf("%d, %v", last, err)
+		t.Errorf("loading the log in %s returned entry %d, %v; want entry 10", mine, last, err)
 	}
 	for _, f := range files {
 		if _, err := os.Stat(filepath.Join(other, f)); err != nil {
@@ -224,12 +224,12 @@ func TestUnreadableIsNotDamaged(t *testing.T) {
 	} {
 		err := damaged("the log is damaged: %w", &fs.PathError{Op: "open", Path: "x", Err: cause})
 		if !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) {
-			t.Errorf("%v: %v", cause, err)
+			t.Errorf("the error for the cause %q is %q, want ErrRefused and not ErrDamaged", cause, err)
 		}
 	}
 	err := damaged("the log is damaged: %w", errors.Join(syscall.ENOENT, syscall.ENOTDIR, syscall.EISDIR))
 	if !errors.Is(err, ErrDamaged) || errors.Is(err, ErrRefused) {
-		t.Error(err)
+		t.Errorf("the error for missing or misplaced files is %q, want ErrDamaged and not ErrRefused", err)
 	}
 }
 
@@ -294,8 +294,10 @@ func TestSalvageTable(t *testing.T) {
 		end := len(disktest.Used(t, segment))
 		disktest.Rewrite(t, segment, func(b []byte) []byte { b[end-8] ^= 1; return b })
 		d = openTestDir(t, dir)
-		if _, err := d.Load(); !errors.Is(err, ErrDamaged) || len(d.SalvageTable().Members) != 1 {
-			t.Errorf("%+v, %v", d.SalvageTable(), err)
+		if _, err := d.Load(); !errors.Is(err, ErrDamaged) {
+			t.Errorf("commit index %d: Load returned %v, want ErrDamaged", commit, err)
+		} else if table := d.SalvageTable(); len(table.Members) != 1 {
+			t.Errorf("commit index %d: the salvaged member table is %+v, want one member", commit, table)
 		}
 	}
 }

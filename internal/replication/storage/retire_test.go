@@ -66,11 +66,20 @@ func TestSucceed(t *testing.T) {
 		table = withSuccessor(t, table, d.id)
 		must(t, d.Succeed(id, table))
 		r, owner := d.mustLoad(t), Owner{table.ClusterID, id, 1}
-		if r.Meta.Owner != owner || ReadOwner(d.Dir) != owner || r.Meta.Number != 77 || r.Last() != 0 || r.Hard.GetTerm() != 0 {
-			t.Errorf("member %d starts with %+v", id, r)
+		if r.Meta.Owner != owner {
+			t.Errorf("the owner of the log is %+v, want %+v", r.Meta.Owner, owner)
+		}
+		if got := ReadOwner(d.Dir); got != owner {
+			t.Errorf("ReadOwner returned %+v, want %+v", got, owner)
+		}
+		if r.Meta.Number != 77 {
+			t.Errorf("member %d has the instance ID %d, want 77", id, r.Meta.Number)
+		}
+		if r.Last() != 0 || r.Hard.GetTerm() != 0 {
+			t.Errorf("member %d starts at entry %d in term %d, want 0 for both", id, r.Last(), r.Hard.GetTerm())
 		}
 		if old, err := d.Salvage(); err != nil || old.Last() != 20 || old.Meta.MemberID != 1 {
-			t.Errorf("member %d salvages %+v, %v", id, old, err)
+			t.Errorf("member %d salvages %+v, %v; want the log of member 1 up to entry 20", id, old, err)
 		}
 	}
 	must(t, errors.Join(d.DeleteOldFiles(), d.DeleteOldFiles()))
@@ -102,8 +111,11 @@ func TestForceNewClusterAfterDataLoss(t *testing.T) {
 		d, err := Open(d.Dir, ReadOwner(d.Dir).MemberID, quietLog)
 		must(t, err)
 		r, err := d.Salvage()
-		if err != nil || r.Last() != x.last {
-			t.Fatalf("%s: %+v, %v", name, r, err)
+		if err != nil {
+			t.Fatalf("%s: Salvage returned %v, want no error", name, err)
+		}
+		if r.Last() != x.last {
+			t.Fatalf("%s: the salvaged log ends at entry %d, want %d", name, r.Last(), x.last)
 		}
 		next, err := r.forcedCluster()
 		must(t, err)

@@ -383,8 +383,13 @@ func TestStartKeepsOneSnapshot(t *testing.T) {
 	}
 	r := d.mustLoad(t)
 	files, err := d.Snapshots()
-	if err != nil || !slices.Equal(files, []uint64{60}) || r.Snap.Index != 60 || r.Last() != 100 {
-		t.Errorf("loaded snapshot %d and the log up to entry %d; left %v, %v", r.Snap.Index, r.Last(), files, err)
+	must(t, err)
+	if !slices.Equal(files, []uint64{60}) {
+		t.Errorf("the snapshots after the start are %v, want only 60", files)
+	}
+	if r.Snap.Index != 60 || r.Last() != 100 {
+		t.Errorf("loaded snapshot %d and the log up to entry %d, want snapshot 60 and entry 100",
+			r.Snap.Index, r.Last())
 	}
 }
 
@@ -445,8 +450,12 @@ func TestInstallIsDurable(t *testing.T) {
 	dir := t.TempDir()
 	installed(t, dir, 2, func(d *Store) {
 		got, err := readLog(filepath.Join(disktest.Copy(t, dir), "wal"))
-		if err != nil || got.hard.GetCommit() != 10 || got.hard.GetTerm() != 5 || got.last.Index != nil {
-			t.Fatalf("the file contains %+v, %v", got, err)
+		must(t, err)
+		if got.hard.GetCommit() != 10 || got.hard.GetTerm() != 5 {
+			t.Fatalf("the file has the hard state %v, want commit index 10 and term 5", got.hard)
+		}
+		if got.last.Index != nil {
+			t.Fatalf("the last index in the file is %d, want none", *got.last.Index)
 		}
 	})
 }

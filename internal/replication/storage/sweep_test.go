@@ -427,7 +427,8 @@ func TestDamageAfterPowerLoss(t *testing.T) {
 		step := effort.Pick(128, 10)
 		for at := begin + rand.IntN(step); at < sure; at += step {
 			bad := bytes.Clone(whole)
-			if harm(bad, at); bytes.Equal(bad, whole) {
+			harm(bad, at)
+			if bytes.Equal(bad, whole) {
 				continue
 			}
 			tried++

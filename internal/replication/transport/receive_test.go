@@ -173,10 +173,10 @@ func TestLargeRequestsAreBounded(t *testing.T) {
 	} {
 		if used := allocated(func() {
 			if status, text := e.post(t, x.path, bytes.NewReader(x.body)); status != 400 {
-				t.Errorf("%s: %d %s", x.name, status, text)
+				t.Errorf("%s: the response is %d %s, want 400", x.name, status, text)
 			}
 		}); used > x.limit {
-			t.Errorf("%s: %d bytes were allocated", x.name, used)
+			t.Errorf("%s: %d bytes were allocated, want at most %d", x.name, used, x.limit)
 		}
 	}
 }
@@ -234,7 +234,7 @@ func TestMessagesCreateNoMetrics(t *testing.T) {
 	for typ := raftpb.MessageType(-1); typ < 30; typ++ {
 		m := &raftpb.Message{Type: typ.Enum(), From: new(uint64(sender)), To: new(uint64(1)), Term: new(uint64(1))}
 		if status, text := e.post(t, "/raft", bytes.NewReader(marshal(t, m))); status != 204 && status != 400 {
-			t.Errorf("%v: %d %s", typ, status, text)
+			t.Errorf("the response to a message of type %v is %d %s, want 204 or 400", typ, status, text)
 		}
 	}
 	families, err := prometheus.DefaultGatherer.Gather()
@@ -297,7 +297,8 @@ func TestCertificateMustMatchSender(t *testing.T) {
 		cert := &x509.Certificate{Subject: pkix.Name{CommonName: x.cert}}
 		req.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}}
 		w := httptest.NewRecorder()
-		if handler.ServeHTTP(w, req); w.Code != x.want {
+		handler.ServeHTTP(w, req)
+		if w.Code != x.want {
 			t.Errorf("%s %s as member %s with the certificate of member %s: %d %s, want %d",
 				x.method, x.path, x.as, x.cert, w.Code, w.Body, x.want)
 		}

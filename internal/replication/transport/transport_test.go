@@ -114,7 +114,8 @@ func newEndWith(t *testing.T, id types.ID, c Config) *end {
 		t.Fatal(err)
 	}
 	e := &end{node: n, url: "http://" + l.Addr().String(), port: &peerListener{Listener: l}}
-	if l = e.port; c.Call.Identity != nil {
+	l = e.port
+	if c.Call.Identity != nil {
 		c.CheckID = func(*x509.Certificate, uint64) error { return nil }
 		l = identity.Listen(l, c.Call.Identity.PeerPortTLS(nil), c.Call.Plain, 16, zap.NewNop())
 	}
@@ -211,8 +212,10 @@ func TestOwnHandlersAreForMembers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if resp.Body.Close(); resp.StatusCode != x.want {
-			t.Errorf("cluster %s, version %q: %d, want %d", x.cluster, x.version, resp.StatusCode, x.want)
+		resp.Body.Close()
+		if resp.StatusCode != x.want {
+			t.Errorf("the status for cluster %s and version %q is %d, want %d",
+				x.cluster, x.version, resp.StatusCode, x.want)
 		}
 	}
 }
@@ -350,10 +353,10 @@ func TestQuery(t *testing.T) {
 	e := newEnd(t, 1)
 	e.node.table.Store(membership.New("x", []membership.ClusterEntry{{ID: 1, URL: e.url}}, nil))
 	if info, err := (PeerClient{}).Query(t.Context(), e.url); err != nil || info.Member != 1 {
-		t.Errorf("%+v, %v", info, err)
+		t.Errorf("Query returned %+v, %v; want member 1", info, err)
 	}
 	if _, err := (PeerClient{}).Query(t.Context(), "http://127.0.0.1:1"); !errors.Is(err, ErrNoAnswer) {
-		t.Error(err)
+		t.Errorf("Query of a closed port returned %v, want %v", err, ErrNoAnswer)
 	}
 	unreachable := &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.EHOSTUNREACH)}
 	off := &url.Error{Op: "Get", URL: e.url, Err: unreachable}
