@@ -258,8 +258,9 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		want(n, errs.DiskLow, nil)
 		c.quiet()
 		before := n.node.status.Load().Last
-		if want(n, errs.DiskLow, nil); n.node.status.Load().Last != before {
-			t.Error("a renewal was logged")
+		want(n, errs.DiskLow, nil)
+		if last := n.node.status.Load().Last; last != before {
+			t.Errorf("the log ends at entry %d after a renewal, want still %d", last, before)
 		}
 	})
 }
@@ -459,16 +460,23 @@ func TestLeadersDiskHangs(t *testing.T) {
 		c.wait("member 2 to lead", func() bool {
 			start := time.Now()
 			c.nodes[1].mustPut("k", "v")
-			if c.nodes[1].mustGet("k", "v"); time.Since(start) > 2*testTick {
-				t.Errorf("a write and a read took %v", time.Since(start))
+			c.nodes[1].mustGet("k", "v")
+			if took := time.Since(start); took > 2*testTick {
+				t.Errorf("a write and a read took %v, want at most %v", took, 2*testTick)
 			}
 			return c.leader().id == 2
 		})
 		c.wait("member 3 to be unavailable", func() bool { _, err := n.store.Unavailable(); return err == errs.DiskHangs })
 		n.wantAlive()
-		if st := n.store.Status(c.ctx()); !strings.Contains(st.Problems[0], "the disk is slow") || st.SyncSeconds < 3 ||
-			len(c.nodes[2].store.Status(c.ctx()).Problems) > 0 {
-			t.Errorf("%+v, and at the leader %+v", st, c.nodes[2].store.Status(c.ctx()))
+		st := n.store.Status(c.ctx())
+		if !strings.Contains(st.Problems[0], "the disk is slow") {
+			t.Errorf("member 3 has the problems %q, want a slow disk first", st.Problems)
+		}
+		if st.SyncSeconds < 3 {
+			t.Errorf("member 3 reports a sync time of %vs, want at least 3s", st.SyncSeconds)
+		}
+		if problems := c.nodes[2].store.Status(c.ctx()).Problems; len(problems) > 0 {
+			t.Errorf("the new leader has the problems %q, want none", problems)
 		}
 		resume()
 		c.wait("member 3 to lead again", func() bool { return c.leader() == n })
@@ -882,20 +890,21 @@ func TestDivergedMemberOverHTTP(t *testing.T) {
 			status, body := ask(call[0], call[1], "x")
 			stopping := strings.Contains(body, `"code":"stopping"`) && strings.Contains(body, `"outcome":"not_applied"`)
 			if status != http.StatusServiceUnavailable || !stopping {
-				t.Errorf("%s %s: %d %s", call[0], call[1], status, body)
+				t.Errorf("%s %s on a diverged member returned %d %s, want 503 with stopping and not_applied",
+					call[0], call[1], status, body)
 			}
 		}
 		for _, path := range []string{"/livez?verbose", "/readyz?verbose"} {
 			status, body := ask(http.MethodGet, path, "x")
 			if status != http.StatusServiceUnavailable || !strings.Contains(body, errs.Diverged.Error()) {
-				t.Errorf("%s: %d %s", path, status, body)
+				t.Errorf("%s on a diverged member returned %d %s, want 503 with %q", path, status, body, errs.Diverged)
 			}
 		}
 		if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 1\n") {
 			t.Error("pontoon_diverged is not 1")
 		}
 		if status, _ := ask(http.MethodGet, "/v1/members", "x"); status != http.StatusOK {
-			t.Errorf("members: %d", status)
+			t.Errorf("/v1/members on a diverged member returned %d, want 200", status)
 		}
 		status, body := ask(http.MethodGet, "/v1/status", "x")
 		if status != http.StatusOK || !strings.Contains(body, `"diverged":true`) {

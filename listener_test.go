@@ -340,7 +340,7 @@ func TestEtcdPortListsReadableChanges(t *testing.T) {
 			keys = append(keys, a.Key)
 		}
 		if status != http.StatusOK || !slices.Equal(keys, strings.Fields(want)) {
-			t.Errorf("%s: %d %s", name, status, line)
+			t.Errorf("the list of changes for user %s is %d %s, want 200 with the keys %q", name, status, line, want)
 		}
 	}
 }
@@ -372,12 +372,12 @@ func TestEtcdPortOmitsCalls(t *testing.T) {
 		`POST /v1/members {"peer_url":"http://127.0.0.1:1"}`, "DELETE /v1/members/1?force=true", `POST /v1/leader {"to":1}`,
 	} {
 		if status, line := m.send(request); status != http.StatusNotFound || !strings.Contains(line, "the etcd port does not serve") {
-			t.Errorf("%s: %d %s", request, status, line)
+			t.Errorf("%s returned %d %s, want 404 saying that the etcd port does not serve it", request, status, line)
 		}
 	}
 	for _, request := range []string{"GET /app/a", "GET /", "GET /ui/app.js", "PUT /%761/a", "GET /v1/../app/a", "POST /v1%2F2"} {
 		if status, line := m.send(request); status != http.StatusNotFound {
-			t.Errorf("%s: %d %s", request, status, line)
+			t.Errorf("%s on the etcd port returned %d %s, want 404", request, status, line)
 		}
 	}
 }
@@ -553,7 +553,8 @@ func TestReaderStoresNoResults(t *testing.T) {
 		resp := reader.open(http.MethodPost, "/v1/txn", `{"then":[{"get":{"key":"app/a"}}]}`)
 		must(t, resp.Body.Close())
 		if resp.StatusCode != http.StatusOK || resp.Header.Get("Kv-Idempotent-Replay") != "" {
-			t.Errorf("%s, %v", resp.Status, resp.Header)
+			t.Errorf("a reader's transaction returned %s with %v, want 200 without Kv-Idempotent-Replay",
+				resp.Status, resp.Header)
 		}
 	}
 }
@@ -615,15 +616,16 @@ func TestPortsRejectWebPages(t *testing.T) {
 		for _, request := range []string{"GET /livez HTTP/1.1\r\nHost: evil.example", "PRI / HTTP/1.1\r\nHost: evil.example",
 			"POST /raft HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example"} {
 			c := rawhttp.Dial(t, p.listener.Addr().String())
-			if c.Send(request + "\r\n\r\n"); !slices.Contains([]int{403, 421}, c.Response("GET").Status) {
-				t.Errorf("port %d accepts %q", i, request)
+			c.Send(request + "\r\n\r\n")
+			if status := c.Response("GET").Status; !slices.Contains([]int{403, 421}, status) {
+				t.Errorf("port %d responds to %q with %d, want 403 or 421", i, request, status)
 			}
 		}
 	}
 	peer := rawhttp.Dial(t, s.peerListeners[0].Addr().String())
 	peer.Send("GET /pontoon/cluster HTTP/1.1\r\nHost: proxy.example\r\nSec-Pontoon-Peer: 1\r\n\r\n")
 	if r := peer.Response("GET"); r.Status != 200 {
-		t.Errorf("a member behind a proxy gets %+v", r)
+		t.Errorf("a member behind a proxy gets %+v, want status 200", r)
 	}
 }
 

@@ -344,23 +344,40 @@ func TestMemberMakesRoom(t *testing.T) {
 		m.pass(20 * time.Second)
 		st := leave(1 << 30)
 		if len(m.backupFiles()) != 3 || st.Backups.Shortened {
-			t.Fatalf("with enough space, the backups are %+v", m.backupFiles())
+			t.Fatalf("with enough space, the backups are %+v (shortened: %v), want all three",
+				m.backupFiles(), st.Backups.Shortened)
 		}
 
 		twoBackups := 2 * st.Backups.Latest.Bytes
 		st = leave(reserve.DiskFor(st.Sizes.DataBytes+st.History.Bytes+1<<20) + twoBackups)
-		if len(m.backupFiles()) != 1 || !st.Backups.Shortened || st.CompactRevision > 1 || st.History.ShortenedBy != "" {
-			t.Fatalf("only the older backups should be gone: %+v, %+v", m.backupFiles(), st)
+		if files := m.backupFiles(); len(files) != 1 || !st.Backups.Shortened {
+			t.Fatalf("with little space, the backups are %+v (shortened: %v), want them shortened to one",
+				files, st.Backups.Shortened)
+		}
+		if st.CompactRevision > 1 || st.History.ShortenedBy != "" {
+			t.Fatalf("with little space, the history is %+v, compacted to revision %d; want it complete",
+				st.History, st.CompactRevision)
 		}
 
 		st = leave(reserve.DiskFor(st.Sizes.DataBytes+6<<20) + twoBackups)
-		if len(m.backupFiles()) == 0 || st.History.Bytes > 6<<20 || st.History.ShortenedBy != api.DiskLow {
-			t.Fatalf("the history should be shorter: %+v, %+v", m.backupFiles(), st)
+		if len(m.backupFiles()) == 0 {
+			t.Fatal("with less space, no backup is left, want the history to be shortened first")
+		}
+		if st.History.Bytes > 6<<20 || st.History.ShortenedBy != api.DiskLow {
+			t.Fatalf("with less space, the history is %+v, want at most 6 MiB, shortened by %v",
+				st.History, api.DiskLow)
 		}
 
 		st = leave(int64(reserve) + 2*space.Segment + 1<<20)
-		if len(m.backupFiles()) != 0 || st.Backups.Latest.Name != "" || len(st.Problems) > 0 || st.History.Bytes < 1<<20 {
-			t.Fatalf("the latest backup should be gone: %+v, %+v", m.backupFiles(), st)
+		if files := m.backupFiles(); len(files) != 0 || st.Backups.Latest.Name != "" {
+			t.Fatalf("with the least space, the backups are %+v, and the latest is %q; want none",
+				files, st.Backups.Latest.Name)
+		}
+		if len(st.Problems) > 0 {
+			t.Fatalf("with the least space, the member has the problems %q, want none", st.Problems)
+		}
+		if st.History.Bytes < 1<<20 {
+			t.Fatalf("with the least space, the history has %d bytes, want at least 1 MiB", st.History.Bytes)
 		}
 	})
 }
