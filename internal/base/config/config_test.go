@@ -22,8 +22,17 @@ func wantUsageError(t *testing.T, args any, err error, text string) {
 func TestConfigNumbers(t *testing.T) {
 	c, err := parseTestConfig("--id", "18446744073709551613", "--cluster", "18446744073709551613=http://127.0.0.1:1",
 		"--port", "0", "--max-connections", "9223372036854775807")
-	if err != nil || c.ID != 1<<64-3 || c.Port != 0 || c.MaxConns != 1<<63-1 {
-		t.Errorf("got %+v, %v", c, err)
+	if err != nil {
+		t.Fatalf("could not parse the extreme values: %v", err)
+	}
+	if want := uint64(1<<64 - 3); c.ID != want {
+		t.Errorf("the ID is %d, want %d", c.ID, want)
+	}
+	if c.Port != 0 {
+		t.Errorf("the port is %d, want 0", c.Port)
+	}
+	if want := 1<<63 - 1; c.MaxConns != want {
+		t.Errorf("the connection limit is %d, want %d", c.MaxConns, want)
 	}
 	for _, args := range [][]string{
 		{"--id", "010", "--cluster", "8=http://127.0.0.1:1"}, // in Go source, 010 is 8
@@ -45,7 +54,7 @@ func TestConfigNumbers(t *testing.T) {
 func TestConfigDiskReserve(t *testing.T) {
 	for size, want := range map[string]int64{"0": 0, "128MiB": 128 << 20, "1GiB": 1 << 30} {
 		if c, err := parseTestConfig("--disk-reserve", size); err != nil || c.DiskReserve != want {
-			t.Errorf("%s: %d, %v", size, c.DiskReserve, err)
+			t.Errorf("--disk-reserve %s gives %d bytes and error %v, want %d bytes", size, c.DiskReserve, err, want)
 		}
 	}
 	for _, size := range []string{"1", "5MiB", "134217727"} {
@@ -57,7 +66,7 @@ func TestConfigDiskReserve(t *testing.T) {
 func TestConfigLogLevel(t *testing.T) {
 	for _, level := range []string{"debug", "info", "warn", "error"} {
 		if c, err := parseTestConfig("--log-level", level); err != nil || c.LogLevel.String() != level {
-			t.Errorf("%s: %v, %v", level, c.LogLevel, err)
+			t.Errorf("--log-level %s gives the level %v and error %v, want %s", level, c.LogLevel, err, level)
 		}
 	}
 	for _, level := range []string{"dpanic", "panic", "fatal", "trace"} {
@@ -81,8 +90,12 @@ func TestEnvironment(t *testing.T) {
 		{"tcp://10.96.12.7:9121", nil, 9121}, // set by Kubernetes
 	} {
 		c, err := Parse(x.args, []string{"HOME=/", "PONTOON_PORT=" + x.port})
-		if c.Port != x.want && x.want != 0 || errors.Is(err, ErrUsage) != (x.want == 0) {
-			t.Errorf("PONTOON_PORT=%s %v: port %d, %v", x.port, x.args, c.Port, err)
+		wantError := x.want == 0
+		if errors.Is(err, ErrUsage) != wantError {
+			t.Errorf("PONTOON_PORT=%s %v: the error is %v, want a usage error: %t", x.port, x.args, err, wantError)
+		}
+		if !wantError && c.Port != x.want {
+			t.Errorf("PONTOON_PORT=%s %v: the port is %d, want %d", x.port, x.args, c.Port, x.want)
 		}
 	}
 }
@@ -248,8 +261,9 @@ func TestKnownHosts(t *testing.T) {
 	}
 	c, err := parseTestConfig("--allowed-hosts", "KV.example, b.example", "--advertise-client", "http://c.example:1",
 		"--cluster", "http://d.example:1", "--insecure")
-	if got := strings.Join(c.KnownHosts(), " "); err != nil || got != "kv.example b.example c.example d.example" {
-		t.Errorf("%q, %v", got, err)
+	const want = "kv.example b.example c.example d.example"
+	if got := strings.Join(c.KnownHosts(), " "); err != nil || got != want {
+		t.Errorf("the known hosts are %q with error %v, want %q", got, err, want)
 	}
 }
 
@@ -267,7 +281,8 @@ func TestConnectionsFitIntoMemory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if c.ApplyMemoryLimit(x.memory); c.MaxConns != x.want {
+		c.ApplyMemoryLimit(x.memory)
+		if c.MaxConns != x.want {
 			t.Errorf("%d bytes of memory, %s: %d connections, not %d", x.memory, x.flags, c.MaxConns, x.want)
 		}
 	}
@@ -301,7 +316,8 @@ func TestSizeWithoutUnit(t *testing.T) {
 	} {
 		c, err := parseTestConfig(strings.Fields(args)...)
 		if err != nil || strings.Count(strings.Join(c.Warnings, "\n"), "add a unit") != warnings {
-			t.Errorf("%s: %q, %v", args, c.Warnings, err)
+			t.Errorf("%s: the warnings are %q with error %v, want %d about a missing unit",
+				args, c.Warnings, err, warnings)
 		}
 	}
 }
@@ -314,7 +330,7 @@ func TestStrayCharactersInVariables(t *testing.T) {
 	_, err := Parse(nil, []string{"\ufeffPONTOON_DATA_DIR=/data"})
 	wantUsageError(t, "the first line of a file", err, "byte order mark")
 	if c, err := Parse(nil, []string{"PONTOON_DATA_DIR=/the admins'"}); err != nil || c.DataDir != "/the admins'" {
-		t.Errorf("%q, %v", c.DataDir, err)
+		t.Errorf("the data directory is %q with error %v, want /the admins' with its apostrophe", c.DataDir, err)
 	}
 }
 
@@ -330,7 +346,8 @@ func TestBackupDir(t *testing.T) {
 	} {
 		cfg, err := Parse(strings.Fields(c.args), strings.Fields(c.environ))
 		if err != nil || cfg.BackupDir != c.want {
-			t.Errorf("%+v: %q, %v", c, cfg.BackupDir, err)
+			t.Errorf("%q %q: the backup directory is %q with error %v, want %q",
+				c.environ, c.args, cfg.BackupDir, err, c.want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestHasPeerURL(t *testing.T) {
 			err = cfg.ApplyFirstStart()
 		}
 		if err != nil || cfg.HasPeerURL != c.want {
-			t.Errorf("%s %s: %v, %v", c.variable, c.args, cfg.HasPeerURL, err)
+			t.Errorf("%s %s: HasPeerURL is %t with error %v, want %t", c.variable, c.args, cfg.HasPeerURL, err, c.want)
 		}
 	}
 }
@@ -100,9 +100,20 @@ func TestEtcdSettings(t *testing.T) {
 		want := "2 true https://10.0.0.2:2380 https://127.0.0.1:2380,https://10.0.0.2:2380 " +
 			"[{127.0.0.1:2379 --listen-client-urls false} {10.0.0.2:2379 --listen-client-urls true}] " +
 			"[{0.0.0.0:2381 --listen-metrics-urls false}] {c k ca} {c2 k2 ca2} cn\n"
-		if got != want || c.MaxDataBytes != 2<<30 || c.MinTLS != tls.VersionTLS13 || c.ElectionTimeout() != 10*time.Second ||
-			!slices.Contains(c.Warnings, "these etcd settings are ignored: --snapshot-count") {
-			t.Errorf("%s: %s%+v", source, got, c)
+		if got != want {
+			t.Errorf("%s: the identity, ports and certificates are\n%swant\n%s", source, got, want)
+		}
+		if c.MaxDataBytes != 2<<30 {
+			t.Errorf("%s: the data limit is %d bytes, want 2 GiB", source, c.MaxDataBytes)
+		}
+		if c.MinTLS != tls.VersionTLS13 {
+			t.Errorf("%s: the minimum TLS version is %#x, want %#x", source, c.MinTLS, tls.VersionTLS13)
+		}
+		if c.ElectionTimeout() != 10*time.Second {
+			t.Errorf("%s: the election timeout is %v, want 10s", source, c.ElectionTimeout())
+		}
+		if want := "these etcd settings are ignored: --snapshot-count"; !slices.Contains(c.Warnings, want) {
+			t.Errorf("%s: the warnings are %q, want %q among them", source, c.Warnings, want)
 		}
 	}
 }
@@ -132,8 +143,14 @@ func TestEtcdTable(t *testing.T) {
 func TestEtcdLeniency(t *testing.T) {
 	c, err := parseAsEtcd("--name new --initial-cluster default=http://localhost:2380 --quota-backend-bytes=-1 --log-level dpanic "+
 		"--listen-client-urls http://a:1,http://a:1/ --host-whitelist a:1,b --initial-cluster-state existing", "PONTOON_INITIAL_DATA=f")
-	if err != nil || c.ListenEtcd != "http://a:1" || !slices.Equal(c.AllowedHosts, []string{"a", "b"}) {
-		t.Errorf("%+v, %v", c, err)
+	if err != nil {
+		t.Fatalf("could not parse settings that etcd tolerates: %v", err)
+	}
+	if c.ListenEtcd != "http://a:1" {
+		t.Errorf("the client URLs are %q, want http://a:1 once", c.ListenEtcd)
+	}
+	if want := []string{"a", "b"}; !slices.Equal(c.AllowedHosts, want) {
+		t.Errorf("the allowed hosts are %q, want %q", c.AllowedHosts, want)
 	}
 	if _, err := parseAsEtcd("--next-cluster-version-compatible --snapshot -vv"); err != nil {
 		t.Errorf("a flag of etcd 3.4, and obsolete ones: %v", err)
@@ -192,7 +209,7 @@ func TestEtcdRefusals(t *testing.T) {
 func TestEtcdVariablesCauseWarning(t *testing.T) {
 	c, err := Parse(nil, []string{"ETCD_DATA_DIR=/data", "ETCD_ENDPOINTS=a", "ETCD_NAME="})
 	if err != nil || len(c.Warnings) != 1 || !strings.HasSuffix(c.Warnings[0], "pontoon etcd: ETCD_DATA_DIR") {
-		t.Errorf("%q, %v", c.Warnings, err)
+		t.Errorf("the warnings are %q with error %v, want one that names only ETCD_DATA_DIR", c.Warnings, err)
 	}
 }
 
@@ -239,7 +256,7 @@ func TestEtcdGateway(t *testing.T) {
 	} {
 		c, err := parseAsEtcd(args)
 		if err != nil || c.GatewayOff != off {
-			t.Errorf("%s: %v, %v", args, c.GatewayOff, err)
+			t.Errorf("%q: GatewayOff is %t with error %v, want %t", args, c.GatewayOff, err, off)
 		}
 	}
 }

@@ -34,21 +34,31 @@ func TestFirstStartRefusals(t *testing.T) {
 
 func TestMovedAppliesFirstStart(t *testing.T) {
 	c, err := Parse([]string{"etcd", "--initial-cluster=a=https://a:1,default=http://b:1"}, []string{"PONTOON_MOVED=true"})
-	if got := fmt.Sprint(c.ID, c.Cluster); err != nil || got != "2 [{1 https://a:1} {2 http://b:1}]" {
-		t.Errorf("%s, %v", got, err)
+	const want = "2 [{1 https://a:1} {2 http://b:1}]"
+	if got := fmt.Sprint(c.ID, c.Cluster); err != nil || got != want {
+		t.Errorf("the ID and the cluster are %q with error %v, want %q", got, err, want)
 	}
 }
 
 // Each peer port has its own scheme, and the certificate is used even if none has https.
 func TestEtcdPeerPorts(t *testing.T) {
 	c, err := parseAsEtcd("--listen-peer-urls=http://10.0.0.1:1" + peerFiles)
-	if err != nil || !c.PeerTLS() || c.PeerPorts()[0].TLS || !c.PeerPortExposed() {
-		t.Errorf("only http: %v, certificate %v, %v", c.PeerPorts(), c.Peers, err)
+	if err != nil {
+		t.Fatalf("could not parse an http peer URL with a certificate: %v", err)
+	}
+	if !c.PeerTLS() {
+		t.Errorf("only http: PeerTLS is false with the certificate %v, want true", c.Peers)
+	}
+	if c.PeerPorts()[0].TLS {
+		t.Errorf("only http: the peer ports are %v, want the first without TLS", c.PeerPorts())
+	}
+	if !c.PeerPortExposed() {
+		t.Errorf("only http: PeerPortExposed is false for %v, want true", c.PeerPorts())
 	}
 
 	c, err = parseAsEtcd("--listen-peer-urls=http://127.0.0.1:1,https://0.0.0.0:2 --initial-cluster=default=http://a:1" + peerFiles)
 	if err != nil || len(c.PeerPorts()) != 2 || c.PeerPortExposed() {
-		t.Errorf("two ports: %v, %v", c.PeerPorts(), err)
+		t.Errorf("the peer ports are %v with error %v, want two that are not exposed", c.PeerPorts(), err)
 	}
 	for url, want := range map[string]bool{"http://a:1": true, "https://a:2": true, "https://a:1": false, "https://b:2": false} {
 		if got := c.ServesPeerURL(url); got != want {

@@ -39,9 +39,16 @@ func TestParseFlags(t *testing.T) {
 			"and pass no value to a boolean flag",
 		"---id 1": "bad flag syntax: ---id",
 	} {
-		got := ParseFlags(testFlags(), strings.Fields(args))
-		if got == nil && want != "" || got != nil && got.Error() != want {
-			t.Errorf("%q: %v, want %q", args, got, want)
+		got := ""
+		if err := ParseFlags(testFlags(), strings.Fields(args)); err != nil {
+			got = err.Error()
+			if want == "" {
+				t.Errorf("%q: the error is %q, want none", args, got)
+				continue
+			}
+		}
+		if got != want {
+			t.Errorf("%q: the error is %q, want %q", args, got, want)
 		}
 	}
 }

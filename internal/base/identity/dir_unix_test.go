@@ -35,13 +35,17 @@ func TestDataDirIsWritableByAll(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "data")
 		must(t, errors.Join(os.Mkdir(dir, 0o700), c.change(dir)))
 		err := CheckDataDir(dir)
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v, want %q", c.name, err, c.want)
+		if c.want == "" {
+			if err != nil {
+				t.Errorf("%s: CheckDataDir returned %v, want no error", c.name, err)
+			}
+		} else if err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: CheckDataDir returned %v, want an error with %q", c.name, err, c.want)
 		}
 	}
 	// The volumes of containers are often like this one, and the member cannot change that.
 	if err := CheckDataDir("/dev/shm"); err != nil {
-		t.Errorf("a volume: %v", err)
+		t.Errorf("CheckDataDir returned %v for a volume, want no error", err)
 	}
 }
 
@@ -79,8 +83,12 @@ func TestDataDirOfAnotherUser(t *testing.T) {
 		{"no file can be created", self + 1, 0o755, newFile(filepath.Join(dir, "none")), false},
 	} {
 		err := checkOwner(dir, fileInfo{info, c.mode, c.uid}, func() *syscall.Stat_t { return c.created })
-		if (err == nil) != c.ok || err != nil && !errors.Is(err, config.ErrUsage) {
-			t.Errorf("%s: %v", c.name, err)
+		var want error
+		if !c.ok {
+			want = config.ErrUsage
+		}
+		if !errors.Is(err, want) {
+			t.Errorf("%s: checkOwner returned %v, want %v", c.name, err, want)
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {

@@ -60,10 +60,14 @@ func TestLogNeverBlocks(t *testing.T) {
 			}
 			break
 		}
-		if line.Member != 7 || strings.HasPrefix(line.Msg, "x") && line.I != int64(read) {
-			t.Fatalf("line %d is %+v", read, line)
+		if line.Member != 7 {
+			t.Fatalf("line %d is from member %d, want 7", read, line.Member)
 		}
-		if reported += line.Dropped; line.Dropped == 0 {
+		if strings.HasPrefix(line.Msg, "x") && line.I != int64(read) {
+			t.Fatalf("line %d has the number %d, want the lines in order and without gaps", read, line.I)
+		}
+		reported += line.Dropped
+		if line.Dropped == 0 {
 			read++
 		}
 	}

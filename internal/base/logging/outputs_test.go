@@ -52,7 +52,7 @@ func TestOutputRotation(t *testing.T) {
 		}
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 2 {
-		t.Errorf("%v, %v", files, err)
+		t.Errorf("the directory contains %v with error %v, want the log and one rotated file", files, err)
 	}
 }
 

@@ -143,7 +143,9 @@ func TestBootstrapInAnyOrder(t *testing.T) {
 			for what := range 3 {
 				for i := range 3 {
 					for j := range 3 {
-						if what > 0 && j > 0 || what == 2 && s.w.lost == effort.Pick(2, 2) {
+						repeated := what > 0 && j > 0 // only a query involves member j
+						tooManyLosses := what == 2 && s.w.lost == effort.Pick(2, 2)
+						if repeated || tooManyLosses {
 							continue
 						}
 						next := s.w
@@ -164,8 +166,10 @@ func TestBootstrapInAnyOrder(t *testing.T) {
 				}
 			}
 		}
-		if t.Logf("one round: %v, %d states, %d wrong", once, len(seen), bad); (bad > 0) != once {
-			t.Errorf("one round: %v: two clusters could serve in %d states", once, bad)
+		t.Logf("one round: %v, %d states, %d wrong", once, len(seen), bad)
+		if (bad > 0) != once {
+			t.Errorf("one round: %v: two clusters could serve in %d states, want some with one round and otherwise none",
+				once, bad)
 		}
 	}
 }

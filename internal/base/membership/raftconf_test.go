@@ -35,14 +35,14 @@ func TestEncodeDecode(t *testing.T) {
 	for typ, c := range types {
 		cc, err := EncodeChange(c)
 		if err != nil || cc.Changes[0].GetType() != typ || cc.Changes[0].GetNodeId() != c.Member.ID {
-			t.Fatalf("%s: %v %v", c.Op, cc, err)
+			t.Fatalf("%s is encoded as %v with error %v, want %v for member %d", c.Op, cc, err, typ, c.Member.ID)
 		}
 		if _, joint := cc.EnterJoint(); joint || cc.LeaveJoint() {
 			t.Fatalf("%s would need joint consensus", c.Op)
 		}
 		got, err := DecodeChange(cc)
 		if err != nil || fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", c) {
-			t.Fatalf("%s: %+v %v, want %+v", c.Op, got, err, c)
+			t.Fatalf("%s is decoded as %+v with error %v, want %+v", c.Op, got, err, c)
 		}
 		// If Decode accepted these, raft and the member table would differ.
 		for name, spoil := range map[string]func(*raftpb.ConfChangeV2){

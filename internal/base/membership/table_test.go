@@ -187,7 +187,7 @@ func TestLastVoterCannotBeRemoved(t *testing.T) {
 		{ID: 1, PeerURLs: []string{testURL(1)}}, {ID: 2, PeerURLs: []string{testURL(2)}, Learner: true},
 	}}
 	if _, err := m.Apply(change(OpRemove, Member{ID: 1})); !errors.Is(err, errs.LastVoter) {
-		t.Fatalf("remove the only voter: %v", err)
+		t.Fatalf("removing the only voter returned %v, want %v", err, errs.LastVoter)
 	}
 	m, err := m.Apply(change(OpRemove, Member{ID: 2}))
 	if err != nil {
@@ -198,8 +198,14 @@ func TestLastVoterCannotBeRemoved(t *testing.T) {
 	if err == nil {
 		next, err = next.Apply(change(OpRemove, Member{ID: 3}))
 	}
-	if err != nil || !next.IsRemoved(2) || !next.IsRemoved(3) || next.NextID() != 4 {
-		t.Fatalf("removed IDs: %+v, next %d, %v", next, next.NextID(), err)
+	if err != nil {
+		t.Fatalf("could not add and remove member 3: %v", err)
+	}
+	if !next.IsRemoved(2) || !next.IsRemoved(3) {
+		t.Errorf("the table is %+v, want members 2 and 3 recorded as removed", next)
+	}
+	if next.NextID() != 4 {
+		t.Errorf("the next ID is %d, want 4", next.NextID())
 	}
 }
 

@@ -50,18 +50,24 @@ func TestURLs(t *testing.T) {
 func TestSchemeDoesNotIdentifyMember(t *testing.T) {
 	peers, err := ParsePeers("https://a:1")
 	if err != nil || peers[0].URL != "http://a:1" {
-		t.Fatalf("%v, %v", peers, err)
+		t.Fatalf("ParsePeers returned %v and error %v, want the URL http://a:1", peers, err)
 	}
 	change := TableChange{Version: ChangeVersion, Op: OpUpdate, Member: Member{ID: 1, PeerURLs: []string{"https://a:1"}}}
 	table, err := New("", peers, nil).Apply(change)
-	if err != nil || table.Members[0].PeerURLs[0] != "https://a:1" || table.IDByURL("http://a:1") != 1 {
-		t.Fatalf("%+v, %v", table, err)
+	if err != nil {
+		t.Fatalf("could not change the scheme of the peer URL: %v", err)
+	}
+	if got := table.Members[0].PeerURLs[0]; got != "https://a:1" {
+		t.Fatalf("the peer URL after the update is %s, want https://a:1", got)
+	}
+	if got := table.IDByURL("http://a:1"); got != 1 {
+		t.Fatalf("the URL with the old scheme belongs to member %d, want 1", got)
 	}
 
 	change.Op = OpAdd
 	change.Member.PeerURLs = []string{"http://a:1"}
 	if _, err := table.Apply(change); !errors.Is(err, ErrNoChange) {
-		t.Errorf("adding the member again: %v", err)
+		t.Errorf("adding the member again returned %v, want %v", err, ErrNoChange)
 	}
 	change.Member.ID = 2
 	if _, err := table.Apply(change); !errors.Is(err, errs.MemberExists) {

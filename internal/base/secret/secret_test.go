@@ -68,15 +68,21 @@ func TestWriteFile(t *testing.T) {
 	if text, err := io.ReadAll(open); err != nil || len(text) > 0 {
 		t.Errorf("the file that was opened before contains %q, %v", text, err)
 	}
-	text, err := os.ReadFile(name)
-	if info, infoErr := os.Stat(name); err != nil || infoErr != nil || string(text) != "private" || info.Mode() != 0o600 {
-		t.Errorf("%q, %v, %v, %v", text, info, err, infoErr)
+	if text, err := os.ReadFile(name); err != nil || string(text) != "private" {
+		t.Errorf("the file contains %q with error %v, want %q", text, err, "private")
+	}
+	info, err := os.Stat(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode() != 0o600 {
+		t.Errorf("the file mode is %v, want -rw-------", info.Mode())
 	}
 	if err := WriteFile(dir, []byte("private")); err == nil {
 		t.Error("a directory was replaced")
 	}
 	if left, err := filepath.Glob(dir + "*.new-*"); err != nil || len(left) > 0 {
-		t.Errorf("left: %v, %v", left, err)
+		t.Errorf("the search for temporary files returned %v and error %v, want no files", left, err)
 	}
 }
 
@@ -104,8 +110,15 @@ func TestRead(t *testing.T) {
 				t.Fatal(err)
 			}
 			got, err := Read(file)
-			if len(got) != c.want || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
-				t.Errorf("%d secrets, %v", len(got), err)
+			if len(got) != c.want {
+				t.Errorf("Read returned %d secrets, want %d", len(got), c.want)
+			}
+			if c.err == "" {
+				if err != nil {
+					t.Errorf("Read returned %v, want no error", err)
+				}
+			} else if err == nil || !strings.Contains(err.Error(), c.err) {
+				t.Errorf("Read returned %v, want an error with %q", err, c.err)
 			}
 			if len(got) > 0 && string(got[0]) != other {
 				t.Errorf("the secret is %q, want %q", got[0], other)

@@ -81,8 +81,11 @@ func TestBacklogDropsAllAfterStop(t *testing.T) {
 	for i := range 4 {
 		b.Send(i, 1, stop)
 	}
-	if next, item := b.Next(); len(c) != 2 || b.Len() != 2 || next == nil || item != 2 {
-		t.Fatalf("%d sent, %d queued, next is %d; want 2, 2, 2", len(c), b.Len(), item)
+	if len(c) != 2 || b.Len() != 2 {
+		t.Fatalf("%d items were sent and %d are queued, want 2 of each", len(c), b.Len())
+	}
+	if next, item := b.Next(); next == nil || item != 2 {
+		t.Fatalf("Next returned the channel %v and item %d, want a channel and item 2", next, item)
 	}
 	close(stop)
 	b.Send(4, 100, stop) // exceeds the limit, so it would block if stop were open
@@ -115,7 +118,8 @@ func TestBacklogBackPressure(t *testing.T) {
 	if next, item := b.Next(); next == nil || item != 1 || b.Len() != 1 {
 		t.Errorf("%d queued, next is %d; want 1, 1", b.Len(), item)
 	}
-	if b.Sent(); b.Len() != 0 || b.bytes != 0 {
+	b.Sent()
+	if b.Len() != 0 || b.bytes != 0 {
 		t.Errorf("%d items with %d bytes are left in the queue", b.Len(), b.bytes)
 	}
 }
