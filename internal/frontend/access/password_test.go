@@ -216,11 +216,11 @@ func TestPasswordFromEtcd(t *testing.T) {
 	a := loadUsers(t, kv.Token{Name: "a_b c", Salt: "salt", Bcrypt: string(old)}, kv.Token{Name: "certificate only"})
 	for user, password := range map[string]string{"a_b c": string(old), "certificate only": "", "unknown": "right"} {
 		if _, err := login(t.Context(), a, "10.0.0.1:1", user, password); err != ErrWrongPassword {
-			t.Errorf("%s: %v", user, err)
+			t.Errorf("the login of %q returned %v, want %v", user, err, ErrWrongPassword)
 		}
 	}
 	if _, err := login(t.Context(), a, "10.0.0.2:1", "a_b c", "right\x00right"); err != ErrWrongPassword {
-		t.Errorf("a repetition of the password: %v", err)
+		t.Errorf("a login with a repetition of the password returned %v, want %v", err, ErrWrongPassword)
 	}
 	options := loginOptions(t.Context())
 	options.Convert = func(change *kv.AuthChange) error {
@@ -228,9 +228,16 @@ func TestPasswordFromEtcd(t *testing.T) {
 		return nil
 	}
 	token, err := (&Caller{Access: a}).Login(t.Context(), "a_b c", "right", options)
-	user, lookup := (&Caller{Access: a, Credentials: Credentials{Authorization: []string{"Bearer " + token}}}).lookupToken()
-	if err != nil || lookup != nil || user.Name != "a_b c" || user.Bcrypt != string(old) {
-		t.Errorf("%+v, %v, %v", user, err, lookup)
+	if err != nil {
+		t.Fatalf("could not log in with the right password: %v", err)
+	}
+	user, err := (&Caller{Access: a, Credentials: Credentials{Authorization: []string{"Bearer " + token}}}).lookupToken()
+	if err != nil {
+		t.Fatalf("could not look up the token from the login: %v", err)
+	}
+	if user.Name != "a_b c" || user.Bcrypt != string(old) {
+		t.Errorf("the token belongs to %q with the bcrypt hash %q, want %q with %q",
+			user.Name, user.Bcrypt, "a_b c", old)
 	}
 }
 
@@ -260,12 +267,17 @@ func TestClientCertAuth(t *testing.T) {
 		for range 3 {
 			caller := Caller{Access: a, Credentials: Credentials{TLS: state}}
 			err := caller.Authorize(NoRight, func() (context.Context, context.CancelFunc) { return context.WithCancel(t.Context()) })
-			if c.want == "" && !errors.Is(err, errs.Unauthenticated) || c.want != "" && (err != nil || caller.Token.Name != c.want) {
-				t.Errorf("%+v: %+v, %v", c, caller.Token, err)
+			if c.want == "" {
+				if !errors.Is(err, errs.Unauthenticated) {
+					t.Errorf("%+v: Authorize returned %v, want %v", c, err, errs.Unauthenticated)
+				}
+			} else if err != nil || caller.Token.Name != c.want {
+				t.Errorf("%+v: the caller has the token %+v with error %v, want the token %q",
+					c, caller.Token, err, c.want)
 			}
 		}
 		if logged := logs.FilterField(zap.String("subject", chain[0].Subject.String())).Len(); (logged == 1) != (c.want == "") {
-			t.Errorf("%+v: logged %v", c, logs.All())
+			t.Errorf("%+v: the log is %v, want the subject logged once if and only if it is refused", c, logs.All())
 		}
 	}
 }

@@ -317,9 +317,18 @@ func TestStopWhileVerifying(t *testing.T) {
 			defer stop()
 			return export(ctx, w)
 		}})
-	after, serr := os.Stat(filepath.Join(dir, "all.ndjson"))
-	if !errors.Is(err, context.Canceled) || serr != nil || !os.SameFile(before, after) || len(list(t, dir)) != 1 {
-		t.Errorf("%v, %v; the files are %q", err, serr, list(t, dir))
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("Save returned %v, want %v", err, context.Canceled)
+	}
+	after, err := os.Stat(filepath.Join(dir, "all.ndjson"))
+	if err != nil {
+		t.Fatalf("could not find the previous backup: %v", err)
+	}
+	if !os.SameFile(before, after) {
+		t.Error("the canceled backup has replaced the previous one")
+	}
+	if files := list(t, dir); len(files) != 1 {
+		t.Errorf("the files are %q, want only the previous backup", files)
 	}
 }
 
@@ -368,8 +377,9 @@ func TestStopIsNotAFailure(t *testing.T) {
 	s := schedule(t.TempDir())
 	ctx, stop := context.WithCancel(t.Context())
 	s.Write = func(context.Context, io.Writer) error { stop(); return ctx.Err() }
-	if s.Run(ctx); s.Failures() != 0 {
-		t.Errorf("%d failures", s.Failures())
+	s.Run(ctx)
+	if s.Failures() != 0 {
+		t.Errorf("the schedule counts %d failures after a stop, want 0", s.Failures())
 	}
 }
 

@@ -43,7 +43,8 @@ func TestNewest(t *testing.T) {
 	} {
 		var b bytes.Buffer
 		if _, err := c.Copy(t.Context(), &b); err != nil || bytes.Contains(b.Bytes(), []byte(`"end"`)) != (c.Recipients == nil) {
-			t.Fatalf("%c: %q, %v", kind, b.Bytes(), err)
+			t.Fatalf("%c: Copy wrote %q with error %v, want a readable end line if and only if there are no recipients",
+				kind, b.Bytes(), err)
 		}
 		content[kind] = b.Bytes()
 	}
@@ -150,7 +151,8 @@ func TestEncryptedSchedule(t *testing.T) {
 func TestUnreachableBucket(t *testing.T) {
 	t.Setenv("AWS_ENDPOINT_URL_S3", "invalid")
 	s, now := schedule("s3://bucket"), time.Now()
-	if s.last.Store(&now); s.untilDue(t.Context(), 0) <= 0 || s.Last().Unix() == 0 {
+	s.last.Store(&now)
+	if s.untilDue(t.Context(), 0) <= 0 || s.Last().Unix() == 0 {
 		t.Error("the last backup no longer counts")
 	}
 }
@@ -169,9 +171,15 @@ func TestCheckFlags(t *testing.T) {
 	} {
 		t.Setenv("AWS_ENDPOINT_URL_S3", c.endpoint)
 		err := CheckFlags(t.Context(), &config.Config{BackupDir: c.dir, BackupRecipients: strings.Fields(c.recipient)})
-		if text := fmt.Sprint(err); errors.Is(err, config.ErrUsage) != (c.want != "") || !strings.Contains(text, c.want) ||
-			strings.Contains(text, id.String()) {
-			t.Errorf("%+v: %v", c, err)
+		text, wantError := fmt.Sprint(err), c.want != ""
+		if errors.Is(err, config.ErrUsage) != wantError {
+			t.Errorf("%+v: CheckFlags returned %v, want a usage error: %t", c, err, wantError)
+		}
+		if !strings.Contains(text, c.want) {
+			t.Errorf("%+v: the error is %q, want it to contain %q", c, text, c.want)
+		}
+		if strings.Contains(text, id.String()) {
+			t.Errorf("%+v: the error shows the private key: %v", c, err)
 		}
 	}
 }

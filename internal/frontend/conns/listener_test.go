@@ -33,15 +33,22 @@ func TestPortInUse(t *testing.T) {
 	}
 	defer l.Close()
 	addr := l.Addr().String()
-	if _, err := Listen(addr, "--listen-client", 4); err == nil || strings.Contains(err.Error(), "\n") ||
-		!strings.Contains(err.Error(), addr) || !strings.Contains(err.Error(), "address already in use") ||
-		!strings.Contains(err.Error(), "with --listen-client") {
-		t.Errorf("a port that is in use: %v", err)
+	_, err = Listen(addr, "--listen-client", 4)
+	if err == nil {
+		t.Fatal("Listen succeeded on a port that is in use, want an error")
+	}
+	if strings.Contains(err.Error(), "\n") {
+		t.Errorf("the error for a port that is in use is %q, want a single line", err)
+	}
+	for _, want := range []string{addr, "address already in use", "with --listen-client"} {
+		if !strings.Contains(err.Error(), want) {
+			t.Errorf("the error for a port that is in use is %q, want it to contain %q", err, want)
+		}
 	}
 	for _, bad := range []string{"127.0.0.1:99999", "nonsense", "192.0.2.1:0"} {
 		if _, err := Listen(bad, "--listen-client", 4); err == nil || !strings.Contains(err.Error(), bad) ||
 			!strings.Contains(err.Error(), "--listen-client") {
-			t.Errorf("%s: %v", bad, err)
+			t.Errorf("Listen on %s returned %v, want an error that names the address and the flag", bad, err)
 		}
 	}
 }
@@ -259,8 +266,12 @@ func TestHeaderTooLarge(t *testing.T) {
 	for fields, want := range map[int]string{maxHeaderFields: "hello", maxHeaderFields + 1: ""} {
 		c := rawhttp.Dial(t, addr)
 		c.Send("GET / HTTP/1.1\r\nConnection: close\r\nHost: x\r\n" + strings.Repeat("a:\r\n", fields-1) + "\r\n")
-		if response, _ := io.ReadAll(c); !strings.HasSuffix(string(response), want) || want == "" && len(response) > 0 {
-			t.Errorf("%d fields: %q", fields, response)
+		response, _ := io.ReadAll(c)
+		if !strings.HasSuffix(string(response), want) {
+			t.Errorf("the response to %d header fields is %q, want the suffix %q", fields, response, want)
+		}
+		if want == "" && len(response) > 0 {
+			t.Errorf("the response to %d header fields is %q, want none", fields, response)
 		}
 	}
 }
@@ -494,9 +505,11 @@ func TestUnfinishedHeadersAreBounded(t *testing.T) {
 		_, err = io.ReadFull(c, piece)
 	}
 	if !errors.Is(err, errs.Overloaded) || size != 2*freeHeader+512 {
-		t.Errorf("%v after %d bytes", err, size)
+		t.Errorf("reading failed with %v after %d bytes, want %v after %d",
+			err, size, errs.Overloaded, 2*freeHeader+512)
 	}
-	if c.Begin(); open.headers.Used() != 0 {
+	c.Begin()
+	if open.headers.Used() != 0 {
 		t.Errorf("%d bytes remain reserved when the request begins", open.headers.Used())
 	}
 }

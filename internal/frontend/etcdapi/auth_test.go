@@ -24,7 +24,7 @@ func (n *testNode) changeAuth(t *testing.T, changes ...kv.AuthChange) {
 	t.Helper()
 	for _, a := range changes {
 		if res, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpAuth, Auth: &a}); err != nil || res.Refused != kv.NotRefused {
-			t.Fatalf("%+v: %d, %v", a, res.Refused, err)
+			t.Fatalf("the change %+v has the refusal code %d and error %v, want it to be applied", a, res.Refused, err)
 		}
 	}
 }
@@ -69,7 +69,8 @@ func checkWatchesAfter(t *testing.T, n *testNode, c *clientv3.Client, reduce kv.
 			RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}},
 		})
 		if r, recvErr := stream.Recv(); err != nil || !r.GetCreated() || r.Canceled {
-			t.Fatal(r, err, recvErr)
+			t.Fatalf("the response to a watch of %s is %v with the errors %v and %v, want a created watch",
+				key, r, err, recvErr)
 		}
 	}
 	observer, err := epb.NewElectionClient(c.ActiveConnection()).Observe(ctx, &epb.LeaderRequest{Name: []byte("lost")})
@@ -83,15 +84,16 @@ func checkWatchesAfter(t *testing.T, n *testNode, c *clientv3.Client, reduce kv.
 	n.put(t, "lost/busy", "secret", "lost/leader", "secret")
 	for range 2 {
 		if r, err := stream.Recv(); !strings.Contains(r.GetCancelReason(), "permission denied") || !r.Canceled || r.WatchId == 2 {
-			t.Fatalf("%v, %v", r, err)
+			t.Fatalf("the stream returned %v and error %v, want a watch of lost/ canceled with permission denied",
+				r, err)
 		}
 	}
 	if r, err := observer.Recv(); !errors.Is(rpctypes.Error(err), rpctypes.ErrPermissionDenied) {
-		t.Errorf("observer: %v, %v", r, err)
+		t.Errorf("the observer received %v and error %v, want %v", r, err, rpctypes.ErrPermissionDenied)
 	}
 	n.put(t, "kept/1", "")
 	if r, err := stream.Recv(); len(r.GetEvents()) != 1 || r.WatchId != 2 {
-		t.Errorf("the other watch: %v, %v", r, err)
+		t.Errorf("the stream returned %v and error %v, want one event for watch 2, of kept/1", r, err)
 	}
 }
 
@@ -111,10 +113,11 @@ func TestUserSeesOnlyItself(t *testing.T) {
 	n := serve(t)
 	c, ctx := n.reader(t, "", "a"), t.Context()
 	n.changeAuth(t, kv.AuthChange{Op: kv.AddRole, Role: "other"}, kv.AuthChange{Op: kv.AddUser, User: "other"})
-	user, err1 := c.UserGet(ctx, "app")
-	role, err2 := c.RoleGet(ctx, "r")
-	if err1 != nil || err2 != nil || len(user.Roles) != 1 || string(role.Perm[1].RangeEnd) != "b" {
-		t.Errorf("%v, %v; %v, %v", user, err1, role, err2)
+	if user, err := c.UserGet(ctx, "app"); err != nil || len(user.Roles) != 1 {
+		t.Errorf("UserGet of the caller returned %v and error %v, want one role", user, err)
+	}
+	if role, err := c.RoleGet(ctx, "r"); err != nil || string(role.Perm[1].RangeEnd) != "b" {
+		t.Errorf("RoleGet of the caller's role returned %v and error %v, want a second range that ends at b", role, err)
 	}
 	for name, call := range map[string]func() error{
 		"other user":   func() error { _, err := c.UserGet(ctx, "other"); return err },
@@ -139,9 +142,11 @@ func TestFlagsOverrideAuthentication(t *testing.T) {
 	s.access.Root, s.access.Open = func() []string { return nil }, true
 	_, enable := s.AuthEnable(directCall(t), &pb.AuthEnableRequest{})
 	_, disable := s.AuthDisable(directCall(t), &pb.AuthDisableRequest{})
-	if enable == nil || disable == nil ||
-		!strings.Contains(enable.Error(), "--insecure") || !strings.Contains(disable.Error(), "--secret-file") {
-		t.Errorf("enable: %v; disable: %v", enable, disable)
+	if enable == nil || !strings.Contains(enable.Error(), "--insecure") {
+		t.Errorf("AuthEnable returned %v, want an error that names --insecure", enable)
+	}
+	if disable == nil || !strings.Contains(disable.Error(), "--secret-file") {
+		t.Errorf("AuthDisable returned %v, want an error that names --secret-file", disable)
 	}
 	if _, err := s.RoleAdd(directCall(t), &pb.AuthRoleAddRequest{Name: "r"}); err != nil || !s.access.Tokens.NeedsToken() {
 		t.Errorf("backups would not record that tokens are required: %v", err)
@@ -178,8 +183,9 @@ func TestProbes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if resp.Body.Close(); resp.StatusCode != code {
-				t.Errorf("%s: %d, want %d", path, resp.StatusCode, code)
+			resp.Body.Close()
+			if resp.StatusCode != code {
+				t.Errorf("the status of %s is %d, want %d", path, resp.StatusCode, code)
 			}
 		}
 	}

@@ -57,8 +57,9 @@ func (n *twoAPIs) call(method, target, body string) *httptest.ResponseRecorder {
 	n.t.Helper()
 	w, r := httptest.NewRecorder(), httptest.NewRequest(method, target, strings.NewReader(body))
 	r.Header.Set("Accept", "application/x-ndjson, application/json")
-	if n.http.ServeHTTP(w, r); w.Code/100 != 2 {
-		n.t.Fatalf("%s %.100s: %d %.500s", method, target, w.Code, w.Body)
+	n.http.ServeHTTP(w, r)
+	if w.Code/100 != 2 {
+		n.t.Fatalf("%s %.100s returned status %d, want 2xx: %.500s", method, target, w.Code, w.Body)
 	}
 	return w
 }
@@ -257,8 +258,11 @@ func TestWatchFromOldCluster(t *testing.T) {
 			}
 		}
 		want := map[int64]string{0: "abc", 3: "c"}[from]
-		if keys != want || want == "" && !errors.Is(r.Err(), rpctypes.ErrCompacted) {
+		if keys != want {
 			t.Errorf("from %d: got the keys %q and %v, want %q", from, keys, r.Err(), want)
+		}
+		if want == "" && !errors.Is(r.Err(), rpctypes.ErrCompacted) {
+			t.Errorf("from %d: the watch ended with %v, want %v", from, r.Err(), rpctypes.ErrCompacted)
 		}
 	}
 }

@@ -227,13 +227,20 @@ func TestCandidateAdoptsKey(t *testing.T) {
 	for _, value := range []string{"a", "a", "b"} {
 		request := &epb.CampaignRequest{Name: []byte("q"), Lease: 26, Value: []byte(value)}
 		r, err := epb.NewElectionClient(conn).Campaign(t.Context(), request)
-		if err != nil || string(r.Leader.Key) != "q/1a" || r.Leader.Rev != 2 || r.Header.Revision != 2 {
-			t.Fatalf("Campaign with value %s: %v, %v", value, r, err)
+		if err != nil {
+			t.Fatalf("could not campaign with value %s: %v", value, err)
+		}
+		if string(r.Leader.Key) != "q/1a" || r.Leader.Rev != 2 {
+			t.Fatalf("Campaign with value %s returned the leader %v, want the key q/1a from revision 2",
+				value, r.Leader)
+		}
+		if r.Header.Revision != 2 {
+			t.Fatalf("Campaign with value %s returned revision %d, want 2", value, r.Header.Revision)
 		}
 	}
 	r, err := lpb.NewLockClient(conn).Lock(t.Context(), &lpb.LockRequest{Name: []byte("q"), Lease: 26})
 	if err != nil || string(r.Key) != "q/1a" || r.Header.Revision != 3 {
-		t.Errorf("Lock: %v, %v", r, err)
+		t.Errorf("Lock returned %v and error %v, want the key q/1a at revision 3", r, err)
 	}
 	e, _ := n.Clone().Get("q/1a")
 	if string(e.Value) != "b" || e.Version != 2 {

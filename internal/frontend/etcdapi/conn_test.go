@@ -106,10 +106,14 @@ func TestWindows(t *testing.T) {
 	c := rawhttp.Dial(t, strings.TrimPrefix(serve(t).url, "http://"))
 	c.Send(conns.HTTP2Preface)
 	got := make([]byte, 9+4*6+9+4) // four settings, and the window of the connection
-	_, err := io.ReadFull(c, got)
-	stream, conn := binary.BigEndian.AppendUint32([]byte{0, 4}, streamWindow), binary.BigEndian.Uint32(got[len(got)-4:])
-	if err != nil || !bytes.Contains(got, stream) || conn < 3*streamWindow {
-		t.Errorf("% x, %v", got, err)
+	if _, err := io.ReadFull(c, got); err != nil {
+		t.Fatalf("could not read the first frames: %v", err)
+	}
+	if want := binary.BigEndian.AppendUint32([]byte{0, 4}, streamWindow); !bytes.Contains(got, want) {
+		t.Errorf("the first frames are % x, want them to contain the stream window setting % x", got, want)
+	}
+	if conn := binary.BigEndian.Uint32(got[len(got)-4:]); conn < 3*streamWindow {
+		t.Errorf("the connection window grows by %d bytes, want at least %d", conn, 3*streamWindow)
 	}
 }
 
@@ -122,7 +126,9 @@ func waitForEndOfCall(conn net.Conn, stream uint32) error {
 		var n int
 		n, err = conn.Read(buffer)
 		frames.Scan(buffer[:n], func(f conns.Frame) {
-			ended = ended || f.Stream == stream && f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0
+			if f.Stream == stream && f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0 {
+				ended = true
+			}
 		})
 	}
 	return err

@@ -88,9 +88,17 @@ func TestRange(t *testing.T) {
 		r, err := c.Get(ctx, tt.key, tt.opts...)
 		if err != nil {
 			t.Errorf("%s: %v", tt.want, err)
-		} else if got, h := keys(r), r.Header; got != tt.want ||
-			h.Revision != 6 || h.ClusterId != 7 || h.MemberId != 1 || h.RaftTerm != 3 {
-			t.Errorf("%s with %d options: %s, want %s; header %v", tt.key, len(tt.opts), got, tt.want, r.Header)
+		} else {
+			if got := keys(r); got != tt.want {
+				t.Errorf("Get of %q with %d options returned %s, want %s", tt.key, len(tt.opts), got, tt.want)
+			}
+			h := r.Header
+			if h.Revision != 6 || h.RaftTerm != 3 {
+				t.Errorf("%s: the header has revision %d and term %d, want 6 and 3", tt.want, h.Revision, h.RaftTerm)
+			}
+			if h.ClusterId != 7 || h.MemberId != 1 {
+				t.Errorf("%s: the header has cluster %d and member %d, want 7 and 1", tt.want, h.ClusterId, h.MemberId)
+			}
 		}
 		txn, err := c.Txn(ctx).Then(clientv3.OpGet(tt.key, tt.opts...)).Commit()
 		if err != nil {
@@ -232,7 +240,7 @@ func TestTxn(t *testing.T) {
 	} {
 		r, err := c.Txn(ctx).If(tt.cmp).Then(clientv3.OpGet("a")).Commit()
 		if err != nil || r.Succeeded != tt.want {
-			t.Errorf("%v: %v, %v", tt.cmp, r, err)
+			t.Errorf("the comparison %v returned %v and error %v, want Succeeded to be %t", tt.cmp, r, err, tt.want)
 		}
 	}
 	// A nested transaction sees the state from before the outer one, and the responses have the order of the requests.
@@ -255,8 +263,8 @@ func TestTxn(t *testing.T) {
 		r.Responses[3].GetResponseRange().Kvs[0].Value,
 		r.Responses[4].GetResponseDeleteRange().Deleted,
 		r.Header.Revision)
-	if all != "1 true 2 a=2 of 2, more 1 0 at 3" {
-		t.Error(all)
+	if want := "1 true 2 a=2 of 2, more 1 0 at 3"; all != want {
+		t.Errorf("the responses of the nested transaction are %q, want %q", all, want)
 	}
 	read := clientv3.OpGet("a")
 	r, err = c.Txn(ctx).Then(read, clientv3.OpDelete("x"), read, clientv3.OpPut("b", "3"), read).Commit()
@@ -270,15 +278,21 @@ func TestTxn(t *testing.T) {
 	}
 	got, err := c.Get(ctx, "a")
 	if err != nil || got.Kvs[0].Lease != int64(lease.ID) || got.Kvs[0].Version != 2 {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("Get returned %v and error %v, want lease %d and version 2", got, err, lease.ID)
 	}
 	got, err = c.Get(ctx, "a", clientv3.WithKeysOnly())
 	if err != nil || got.Kvs[0].Lease != int64(lease.ID) || got.Kvs[0].Version != 2 {
-		t.Errorf("only the key: %v, %v", got, err)
+		t.Errorf("Get of only the key returned %v and error %v, want lease %d and version 2", got, err, lease.ID)
 	}
 	gone, err := c.Delete(ctx, "", clientv3.WithPrefix(), clientv3.WithPrevKV())
-	if err != nil || gone.Deleted != 2 || len(gone.PrevKvs) != 2 || string(gone.PrevKvs[1].Value) != "3" {
-		t.Errorf("%v, %v", gone, err)
+	if err != nil {
+		t.Fatalf("could not delete all keys: %v", err)
+	}
+	if gone.Deleted != 2 {
+		t.Errorf("Delete removed %d keys, want 2", gone.Deleted)
+	}
+	if len(gone.PrevKvs) != 2 || string(gone.PrevKvs[1].Value) != "3" {
+		t.Errorf("Delete returned the previous entries %v, want two, the second with the value 3", gone.PrevKvs)
 	}
 }
 
@@ -288,11 +302,11 @@ func TestLeases(t *testing.T) {
 	ctx := t.Context()
 	for _, tt := range []struct{ asked, got int64 }{{0, 2}, {-5, 2}, {60, 60}, {maxTTL, 366 * 24 * 3600}} {
 		if l, err := c.Grant(ctx, tt.asked); err != nil || l.TTL != tt.got {
-			t.Errorf("TTL %d: %v, %v", tt.asked, l, err)
+			t.Errorf("Grant with TTL %d returned %v and error %v, want TTL %d", tt.asked, l, err, tt.got)
 		}
 	}
 	if _, err := c.Grant(ctx, 1e10); !errors.Is(err, rpctypes.ErrLeaseTTLTooLarge) {
-		t.Errorf("a TTL beyond all bounds: %v", err)
+		t.Errorf("Grant with a TTL beyond all bounds returned %v, want %v", err, rpctypes.ErrLeaseTTLTooLarge)
 	}
 	l, err := c.Grant(ctx, 10)
 	if err != nil {
@@ -305,22 +319,28 @@ func TestLeases(t *testing.T) {
 	}
 	n.pass(4 * time.Second)
 	r, err := c.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
-	if err != nil || r.TTL != 5 || r.GrantedTTL != 10 || len(r.Keys) != replica.MaxLeaseKeys+1 {
-		t.Errorf("%d keys, %v", len(r.Keys), err)
+	if err != nil {
+		t.Fatalf("could not get the lease's time to live: %v", err)
+	}
+	if r.TTL != 5 || r.GrantedTTL != 10 {
+		t.Errorf("the lease has %d of %d seconds left, want 5 of 10", r.TTL, r.GrantedTTL)
+	}
+	if len(r.Keys) != replica.MaxLeaseKeys+1 {
+		t.Errorf("the lease has %d keys, want %d", len(r.Keys), replica.MaxLeaseKeys+1)
 	}
 	if r, err := c.KeepAliveOnce(ctx, l.ID); err != nil || r.TTL != 10 {
-		t.Errorf("%v, %v", r, err)
+		t.Errorf("KeepAliveOnce returned %v and error %v, want TTL 10", r, err)
 	}
 	n.pass(9 * time.Second)
 	if r, err := c.Leases(ctx); err != nil || len(r.Leases) != 3 {
-		t.Errorf("%v, %v", r, err)
+		t.Errorf("Leases returned %v and error %v, want the 3 leases that have not expired", r, err)
 	}
 	n.pass(2 * time.Second)
 	if r, err := c.TimeToLive(ctx, l.ID); err != nil || r.TTL != -1 {
-		t.Errorf("a lease that is over: %v, %v", r, err)
+		t.Errorf("TimeToLive of an expired lease returned %v and error %v, want TTL -1", r, err)
 	}
 	if _, err := c.KeepAliveOnce(ctx, l.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) { // the client converts a TTL of 0 to this error
-		t.Errorf("a lease that is over: %v", err)
+		t.Errorf("KeepAliveOnce of an expired lease returned %v, want %v", err, rpctypes.ErrLeaseNotFound)
 	}
 	for _, id := range []clientv3.LeaseID{l.ID, 0, -1} {
 		if _, err := c.Revoke(ctx, id); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
@@ -351,7 +371,7 @@ func TestLocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := second.TryLock(ctx); !errors.Is(err, concurrency.ErrLocked) {
-		t.Errorf("a lock that is held: %v", err)
+		t.Errorf("TryLock of a held lock returned %v, want %v", err, concurrency.ErrLocked)
 	}
 	got := make(chan error, 1)
 	go func() { got <- second.Lock(ctx) }()
@@ -366,13 +386,13 @@ func TestLocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r, err := e.Leader(ctx); err != nil || string(r.Kvs[0].Value) != "me" {
-		t.Errorf("%v, %v", r, err)
+		t.Errorf("Leader returned %v and error %v, want the value %q", r, err, "me")
 	}
 	if _, err := concurrency.NewSTM(n.dial(t, clientv3.Config{}), func(s concurrency.STM) error {
 		s.Put("sum", s.Get("sum")+"1")
 		return nil
 	}); err != nil {
-		t.Error(err)
+		t.Errorf("could not run an STM transaction: %v", err)
 	}
 }
 

@@ -117,11 +117,11 @@ func TestWatchNeedsLeader(t *testing.T) {
 	n.setLeader(0) // an election alone does not end it
 	n.Apply(kv.Command{Op: kv.OpPut, Key: "a"})
 	if r := <-changes; len(r.Events) != 1 {
-		t.Errorf("%v", r)
+		t.Errorf("during an election, the watch received %v, want one event", r)
 	}
 	n.Trouble.Store(errs.NoLeader)
 	if r := <-changes; !errors.Is(r.Err(), rpctypes.ErrNoLeader) {
-		t.Errorf("%v", r.Err())
+		t.Errorf("without a leader, the watch returned the error %v, want %v", r.Err(), rpctypes.ErrNoLeader)
 	}
 }
 
@@ -163,13 +163,18 @@ func TestJSONConnectionBreaks(t *testing.T) {
 		}
 		text, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
-		if resp.StatusCode != 503 || !strings.Contains(string(text), "out of disk space") || !errors.Is(err, io.ErrUnexpectedEOF) ||
-			time.Since(start) < pause {
-			t.Errorf("%s: %d after %v: %s, %v", path, resp.StatusCode, time.Since(start), text, err)
+		if took := time.Since(start); took < pause {
+			t.Errorf("%s: the response ended after %v, want at least %v", path, took, pause)
+		}
+		if resp.StatusCode != 503 || !strings.Contains(string(text), "out of disk space") {
+			t.Errorf("%s: the response is %d %s, want 503 and %q", path, resp.StatusCode, text, "out of disk space")
+		}
+		if !errors.Is(err, io.ErrUnexpectedEOF) {
+			t.Errorf("%s: reading the body returned %v, want %v", path, err, io.ErrUnexpectedEOF)
 		}
 	}
 	if code, text := n.post(t, "/v3/kv/range", `{"key":"aw==","serializable":true}`); code != 200 {
-		t.Errorf("a stale read: %d %s", code, text)
+		t.Errorf("a stale read returned status %d, want 200: %s", code, text)
 	}
 	if code, text := n.post(t, "/v3/cluster/member/list", "{}"); code != 200 {
 		t.Errorf("the member list: %d %s", code, text)

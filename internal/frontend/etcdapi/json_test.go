@@ -165,13 +165,14 @@ func TestJSONBodiesAreBounded(t *testing.T) {
 	bodies.Force("", bodies.Limit)
 	large := `{"key":"YQ==","value":"` + strings.Repeat("YWFh", 64<<10) + `"}`
 	if status, _ := n.post(t, "/v3/kv/put", large); status != http.StatusTooManyRequests {
-		t.Errorf("without memory for a large body: %d", status)
+		t.Errorf("without memory for a large body, the status is %d, want 429", status)
 	}
 	if status, _ := n.post(t, "/v3/kv/put", `{"key":"YQ=="}`); status != http.StatusOK {
-		t.Errorf("a small body: %d", status)
+		t.Errorf("the status for a small body is %d, want 200", status)
 	}
 	bodies.Release("", bodies.Limit)
-	if n.post(t, "/v3/kv/put", large); bodies.Used() != 0 {
+	n.post(t, "/v3/kv/put", large)
+	if bodies.Used() != 0 {
 		t.Errorf("%d bytes remain reserved", bodies.Used())
 	}
 	n.token(t, "admin", kv.AllRights)
@@ -186,8 +187,9 @@ func TestJSONBodiesAreBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if resp.Body.Close(); resp.StatusCode != http.StatusUnauthorized {
-		t.Errorf("with a wrong token: %s", resp.Status)
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusUnauthorized {
+		t.Errorf("with a wrong token, the status is %s, want 401", resp.Status)
 	}
 }
 

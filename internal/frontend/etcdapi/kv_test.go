@@ -118,7 +118,7 @@ func TestRangeOfSmallKeysIsLimited(t *testing.T) {
 	n.fill(t, 200, 0)
 	n.server.limits.Memory.Responses.Limit = 200 * entryBytes
 	if status, got := n.post(t, "/v3/kv/range", `{"key":"AA==","range_end":"AA=="}`); !strings.Contains(got, "or100keys") {
-		t.Errorf("%d %.100s", status, got)
+		t.Errorf("a range of 200 keys returned %d %.100s, want an error that names the limit of 100 keys", status, got)
 	}
 }
 
@@ -139,8 +139,9 @@ func TestPagesOfManyKeys(t *testing.T) {
 	} {
 		ctx := directCall(t)
 		r, err := n.server.Range(ctx, parse[pb.RangeRequest](t, `key: "0" range_end: "a" `+options))
-		if n.server.releaseResults(ctx); err != nil {
-			t.Fatalf("%s: %v", options, err)
+		n.server.releaseResults(ctx)
+		if err != nil {
+			t.Fatalf("could not read the range with %s: %v", options, err)
 		}
 		if got := fmt.Sprintf("%s of %d", r.Kvs[0].Key, len(r.Kvs)); got != want || !r.More || cap(r.Kvs) > 2_000 {
 			t.Errorf("%s: %s, want %s; more: %v; room for %d entries", options, got, want, r.More, cap(r.Kvs))
@@ -232,6 +233,6 @@ func TestRangeWithoutHistory(t *testing.T) {
 	n.do(t, kv.Command{Op: kv.OpBumpRevision, Revision: 100})
 	r, err := n.server.Range(directCall(t), &pb.RangeRequest{Key: []byte("a"), Revision: 100})
 	if err != nil || r.Count != 1 {
-		t.Errorf("%v, %v", r, err)
+		t.Errorf("Range at the current revision returned %v and error %v, want one key", r, err)
 	}
 }

@@ -169,20 +169,20 @@ func TestElectionService(t *testing.T) {
 	}
 	for _, value := range []string{"a", "b"} {
 		if r, err := leaders.Recv(); err != nil || string(r.Kv.Value) != value {
-			t.Fatalf("%v, %v, want %s", r, err, value)
+			t.Fatalf("the observer received %v and error %v, want the value %s", r, err, value)
 		}
 		if _, err := e.Proclaim(t.Context(), &epb.ProclaimRequest{Leader: won.Leader, Value: []byte("b")}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if _, err := e.Resign(t.Context(), &epb.ResignRequest{Leader: won.Leader}); err != nil {
-		t.Error(err)
+		t.Errorf("could not resign: %v", err)
 	}
 	n.put(t, "e/next", "c", "e/waiting", "not the leader", "e/next", "d")
 	for value := ""; value != "d"; { // the stream may skip values
 		r, err := leaders.Recv()
 		if value = string(r.GetKv().GetValue()); err != nil || len(value) != 1 {
-			t.Fatalf("%v, %v", r, err)
+			t.Fatalf("the observer received %v and error %v, want a leader's value, which has one letter", r, err)
 		}
 	}
 }

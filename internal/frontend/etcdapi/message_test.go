@@ -66,14 +66,16 @@ func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
 			t.Fatalf("%s: not encoded into a buffer of the exact size: %v", c.name, err)
 		}
 		got := c.message.ProtoReflect().New().Interface()
-		if err := limitedCodec.Unmarshal(data, got); !errors.Is(err, c.want) || err == nil && !proto.Equal(got, c.message) {
-			t.Errorf("%s: %v", c.name, err)
+		if err := limitedCodec.Unmarshal(data, got); !errors.Is(err, c.want) {
+			t.Errorf("%s: Unmarshal returned %v, want %v", c.name, err, c.want)
+		} else if err == nil && !proto.Equal(got, c.message) {
+			t.Errorf("%s: the decoded message differs from the original", c.name)
 		}
 	}
 	n := serve(t)
 	many := `{"compare":[` + strings.Repeat("{},", 2*defaultParts) + "{}]}"
 	if _, got := n.post(t, "/v3/kv/txn", many); !strings.Contains(got, "requestistoolarge") {
-		t.Errorf("by JSON: %.200s", got)
+		t.Errorf("too many comparisons in JSON returned %.200s, want the error that the request is too large", got)
 	}
 }
 

@@ -67,7 +67,8 @@ func (w *steppedWatch) want(messages ...string) {
 func TestCanceledWatchIsNotKept(t *testing.T) {
 	w := serve(t).steppedWatch(directCall(t), t)
 	w.open(`key: "a"`)
-	if w.request("cancel_request {}"); len(w.ready.watches) > 0 {
+	w.request("cancel_request {}")
+	if len(w.ready.watches) > 0 {
 		t.Error("the watch is still ready")
 	}
 }

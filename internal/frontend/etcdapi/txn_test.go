@@ -154,7 +154,7 @@ func TestRevisionWithoutEvents(t *testing.T) {
 	request := nested(`success {request_put {key: "k"}}`) + nested(`success {request_delete_range {key: "k"}}`)
 	resp, err := n.server.Txn(directCall(t), parse[pb.TxnRequest](t, request))
 	if err != nil || resp.Header.Revision != 2 {
-		t.Fatalf("%v, %v", resp, err)
+		t.Fatalf("Txn returned %v and error %v, want revision 2", resp, err)
 	}
 	w.progress()
 	w.want("-1@2")

@@ -127,8 +127,9 @@ func TestWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	both := []string{w.next(), w.next()} // the order of the watches is undefined
-	if slices.Sort(both); !slices.Equal(both, []string{"1@6 delete b=:6 was 2", "9@6 delete b=:6"}) {
-		t.Errorf("%q", both)
+	slices.Sort(both)
+	if want := []string{"1@6 delete b=:6 was 2", "9@6 delete b=:6"}; !slices.Equal(both, want) {
+		t.Errorf("after the delete, the watches received %q, want %q", both, want)
 	}
 	w.progress()
 	w.want("-1@6")
@@ -296,7 +297,8 @@ func TestClientsThatDoNotRead(t *testing.T) {
 	for i := range 20 {
 		n.put(t, "k", strings.Repeat("v", 1<<20))
 		if r := <-changes; len(r.Events) != 1 || r.Events[0].Kv.Version != int64(i+1) {
-			t.Fatalf("%d: %v", i, r.Err())
+			t.Fatalf("the reading client received %d events and error %v, want one with version %d",
+				len(r.Events), r.Err(), i+1)
 		}
 	}
 	if err := deaf.Close(); err != nil {

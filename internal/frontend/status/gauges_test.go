@@ -174,10 +174,10 @@ func TestRecoveringGauge(t *testing.T) {
 	} {
 		r.setMembers(x.members, 0)
 		if got := r.Gauges().Recovering; got != x.want {
-			t.Errorf("%s: %v", x.name, got)
+			t.Errorf("%s: Recovering is %t, want %t", x.name, got, x.want)
 		}
 		if problems := r.problems(); strings.Contains(strings.Join(problems, ""), "not caught up") != x.want {
-			t.Errorf("%s: %q", x.name, problems)
+			t.Errorf("%s: the problems are %q, want %q among them: %t", x.name, problems, "not caught up", x.want)
 		}
 	}
 }

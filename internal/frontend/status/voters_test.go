@@ -91,7 +91,9 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 			start := time.Now()
 			r := newReporter(members, func(id uint64) *api.Status {
 				c := tt.members[id-1]
-				if c == '-' || c == '~' || c == 'x' && time.Since(start) > 0 {
+				silent := c == '-' || c == '~'
+				stopped := c == 'x' && time.Since(start) > 0
+				if silent || stopped {
 					return nil
 				}
 				return &api.Status{
@@ -127,8 +129,12 @@ func TestVotersWithSpacePause(t *testing.T) {
 		}
 		time.AfterFunc(40500*time.Millisecond, func() { other.o.Quota.SetDisk(0) })
 		go monitorVoters(other, 41100*time.Millisecond)
-		if monitorVoters(r, 41200*time.Millisecond); !r.Full() || polls[2] > 13 {
-			t.Errorf("after %v and %d polls: full: %v", time.Since(start), polls[2], r.Full())
+		monitorVoters(r, 41200*time.Millisecond)
+		if !r.Full() {
+			t.Errorf("Full is false after %v, want true because the other voter's disk is full", time.Since(start))
+		}
+		if polls[2] > 13 {
+			t.Errorf("the other voter was polled %d times in %v, want at most 13", polls[2], time.Since(start))
 		}
 	})
 }
@@ -152,7 +158,8 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 				return &api.Status{Sizes: api.Sizes{MaxDataBytes: tt.limits[id-1]}}
 			})
 			r.o.Config.MaxDataBytes = tt.limits[0]
-			if monitorVoters(r, time.Minute); r.o.Quota.MaxData() != tt.want {
+			monitorVoters(r, time.Minute)
+			if r.o.Quota.MaxData() != tt.want {
 				t.Errorf("%v: the limit is %d, want %d", tt.limits, r.o.Quota.MaxData(), tt.want)
 			}
 		})
