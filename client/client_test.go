@@ -106,14 +106,21 @@ func TestUpdate(t *testing.T) {
 			seen = append(seen, fmt.Sprintf("%q %v", value, value == nil))
 			return []byte("b"), nil
 		})
-		if err != nil || revision != 7 || !slices.Equal(seen, []string{`"" true`, `"a" false`}) || len(f.asked()) != 4 {
-			t.Errorf("%d, %v, values %q, requests %q", revision, err, seen, f.asked())
+		if err != nil || revision != 7 {
+			t.Errorf("Update returned revision %d and error %v, want revision 7", revision, err)
+		}
+		if want := []string{`"" true`, `"a" false`}; !slices.Equal(seen, want) {
+			t.Errorf("the function received the values %q, want %q", seen, want)
+		}
+		if asked := f.asked(); len(asked) != 4 {
+			t.Errorf("Update sent the requests %q, want 4: a read and a write for each attempt", asked)
 		}
 		no := errors.New("no")
 		c, f = newFake(t, entry("a", 5))
 		_, err = c.Update(t.Context(), "k", func([]byte) ([]byte, error) { return nil, no })
 		if err != no || len(f.asked()) != 1 {
-			t.Errorf("%v, requests %q", err, f.asked())
+			t.Errorf("with a failing function, Update returned %v after the requests %q, want %v after one read",
+				err, f.asked(), no)
 		}
 	})
 }

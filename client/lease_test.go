@@ -105,11 +105,14 @@ func TestLockCanceled(t *testing.T) {
 		defer cancel()
 		cl, f := newFake(t, then(frozen, responds(201, `{"lease":"5","mod_revision":7}`), responds(204, "")))
 		if lock, err := cl.Lock(ctx, "l", nil); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%v, %v", lock, err)
+			t.Errorf("Lock returned %v and error %v, want %v", lock, err, context.DeadlineExceeded)
 		}
 		asked := f.asked()
-		if len(asked) != 3 || asked[2] != "a DELETE /v1/leases/5" || f.mu.keys[0] != f.mu.keys[1] {
-			t.Errorf("requests %q", asked)
+		if len(asked) != 3 || asked[2] != "a DELETE /v1/leases/5" {
+			t.Fatalf("Lock sent the requests %q, want 3, of which the last revokes lease 5", asked)
+		}
+		if f.mu.keys[0] != f.mu.keys[1] {
+			t.Errorf("the two attempts have the idempotency keys %q, want the same key", f.mu.keys[:2])
 		}
 	})
 }

@@ -54,24 +54,29 @@ func TestWriteIsRetried(t *testing.T) {
 				began := time.Now()
 				_, err := cl.Put(t.Context(), "k", []byte("v"), nil)
 				if took := time.Since(began); took > 10*time.Second {
-					t.Errorf("took %v", took)
+					t.Errorf("Put took %v, want at most 10s", took)
 				}
 				e, _ := errors.AsType[*Error](err)
 				if e == nil {
 					e = &Error{}
 				}
-				if (err == nil) != (c.is == nil) || c.is != nil && !errors.Is(err, c.is) || e.Outcome != c.outcome {
-					t.Errorf("error %v, outcome %s; want %v, %s", err, e.Outcome, c.is, c.outcome)
+				if !errors.Is(err, c.is) {
+					t.Errorf("Put returned the error %v, want %v", err, c.is)
+				}
+				if e.Outcome != c.outcome {
+					t.Errorf("the outcome is %q, want %q", e.Outcome, c.outcome)
 				}
 				asked := ""
 				for _, a := range f.asked() {
 					asked += a[:1]
 				}
-				if !strings.HasPrefix(asked, c.asked) || err == nil && asked != c.asked {
-					t.Errorf("requests to %s, want %s", asked, c.asked)
+				if err == nil && asked != c.asked {
+					t.Errorf("the requests went to the members %q, want %q", asked, c.asked)
+				} else if !strings.HasPrefix(asked, c.asked) {
+					t.Errorf("the requests went to the members %q, want %q first", asked, c.asked)
 				}
 				if keys := slices.Compact(f.mu.keys); len(keys) != 1 || keys[0] == "" {
-					t.Errorf("the requests have the keys %q", keys)
+					t.Errorf("the requests have the idempotency keys %q, want the same nonempty key", keys)
 				}
 			})
 		})
@@ -86,16 +91,20 @@ func TestOnRetry(t *testing.T) {
 		time.Sleep(time.Hour)
 		start, calls := time.Now(), 0
 		c.options.OnRetry = func(err error) {
-			if calls++; err == nil || time.Since(start) <= time.Second {
-				t.Errorf("called with %v after %v", err, time.Since(start))
+			calls++
+			if err == nil || time.Since(start) <= time.Second {
+				t.Errorf("OnRetry was called with %v after %v, want an error after more than 1s",
+					err, time.Since(start))
 			}
 		}
 		if _, err := c.Put(t.Context(), "k", nil, nil); err != nil || calls > 0 {
-			t.Errorf("%v, %d calls", err, calls)
+			t.Errorf("after a short outage, Put returned %v with %d calls of OnRetry, want success and no calls",
+				err, calls)
 		}
 		start = time.Now()
 		if _, err := c.Put(t.Context(), "k", nil, nil); err == nil || calls == 0 {
-			t.Errorf("%v, %d calls", err, calls)
+			t.Errorf("in a long outage, Put returned %v with %d calls of OnRetry, want an error and some calls",
+				err, calls)
 		}
 	})
 }
@@ -106,10 +115,10 @@ func TestMembershipChangeIsNotRetried(t *testing.T) {
 		c, f := newFake(t, down, failsWith(api.CodeNoLeader, api.OutcomeNotApplied), frozen)
 		err := c.Do(t.Context(), "POST", "/v1/members", api.MemberAdd{PeerURL: "http://d:1"}, nil)
 		if e, _ := errors.AsType[*Error](err); e == nil || e.Outcome != api.OutcomeUnknown {
-			t.Errorf("%v", err)
+			t.Errorf("adding a member returned %v, want an error with an unknown outcome", err)
 		}
 		if asked := f.asked(); len(asked) != 3 {
-			t.Errorf("requests %q", asked)
+			t.Errorf("the client sent the requests %q, want 3", asked)
 		}
 		f.members["a"] = responds(204, "")
 		if err := c.Do(t.Context(), "POST", "/v1/leader", nil, nil); err != nil {
@@ -167,8 +176,13 @@ func TestTruncatedBackup(t *testing.T) {
 		cl, _ := newFake(t, responds(200, c.body))
 		var out strings.Builder
 		end, err := cl.Backup(t.Context(), &out, nil)
-		if (err == nil) != c.good || out.String() != c.body || c.good && end.Revision != 7 {
-			t.Errorf("%d bytes: %v, %v", len(c.body), end, err)
+		if (err == nil) != c.good {
+			t.Errorf("a backup of %d bytes returned the error %v, want success: %t", len(c.body), err, c.good)
+		} else if c.good && end.Revision != 7 {
+			t.Errorf("a backup of %d bytes has revision %d, want 7", len(c.body), end.Revision)
+		}
+		if out.String() != c.body {
+			t.Errorf("Backup wrote %q, want %q", out.String(), c.body)
 		}
 	}
 }
@@ -210,8 +224,10 @@ func TestDeleteInFullCluster(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, f := newFake(t, tt.member)
 			_, err := c.Txn(t.Context(), Txn{Then: []Op{{Delete: &Range{Key: "k"}}}})
-			if !errors.Is(err, tt.want) || err == nil && f.mu.keys[1] != "" {
-				t.Errorf("%s: %v, with the keys %q", name, err, f.mu.keys)
+			if !errors.Is(err, tt.want) {
+				t.Errorf("%s: Txn returned the error %v, want %v", name, err, tt.want)
+			} else if err == nil && f.mu.keys[1] != "" {
+				t.Errorf("%s: the second attempt has the idempotency key %q, want none", name, f.mu.keys[1])
 			}
 		})
 	}

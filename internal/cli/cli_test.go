@@ -176,8 +176,11 @@ func TestEachCommandHasAnExample(t *testing.T) {
 			if !c.Runnable() { // a help topic
 				continue
 			}
-			if c.Parent().Name() != "completion" && !strings.Contains(c.Example, c.CommandPath()) || c.Short == "" {
-				t.Errorf("%s: %q, %q", c.CommandPath(), c.Short, c.Example)
+			if c.Parent().Name() != "completion" && !strings.Contains(c.Example, c.CommandPath()) {
+				t.Errorf("the example of %s is %q, want one that uses the command", c.CommandPath(), c.Example)
+			}
+			if c.Short == "" {
+				t.Errorf("%s has no short description", c.CommandPath())
 			}
 		}
 	}
@@ -261,26 +264,35 @@ func TestClientCertificate(t *testing.T) {
 	for _, ttl := range []time.Duration{time.Hour, 48 * time.Hour} {
 		args := []string{"ca", "issue", "app", certificate, "--secret-file", file, "--ttl", ttl.String()}
 		if code, out, errs := runCommand(t, args...); code != 0 || out+errs != "" {
-			t.Fatalf("exit code %d, %q, %s", code, out, errs)
+			t.Fatalf("ca issue exited with code %d and printed %q and %q, want code 0 and no output", code, out, errs)
 		}
 		pair, err := tls.LoadX509KeyPair(certificate, certificate)
 		if err != nil {
 			t.Fatal(err)
 		}
 		c := pair.Leaf
-		if left := time.Until(c.NotAfter); c.CheckSignatureFrom(ca.Cert) != nil || left > ttl || left < ttl-time.Minute ||
-			len(c.URIs) != 1 || c.URIs[0].String() != "pontoon://pontoon/token/app" {
-			t.Errorf("the certificate has %v and expires after %v", c.URIs, left)
+		if left := time.Until(c.NotAfter); left > ttl || left < ttl-time.Minute {
+			t.Errorf("the certificate expires after %v, want %v or up to a minute less", left, ttl)
 		}
-		if info, err := os.Stat(certificate); err != nil || info.Mode() != 0o600 {
-			t.Errorf("%v, %v", info, err)
+		if err := c.CheckSignatureFrom(ca.Cert); err != nil {
+			t.Errorf("the certificate is not signed by the client CA: %v", err)
+		}
+		if want := "pontoon://pontoon/token/app"; len(c.URIs) != 1 || c.URIs[0].String() != want {
+			t.Errorf("the certificate has the URIs %v, want only %s", c.URIs, want)
+		}
+		info, err := os.Stat(certificate)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if info.Mode() != 0o600 {
+			t.Errorf("the mode of the certificate file is %v, want -rw-------", info.Mode())
 		}
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 2 {
-		t.Errorf("%v, %v", files, err)
+		t.Errorf("the directory contains %v with error %v, want only the secret and the certificate", files, err)
 	}
 	if code, out, errs := runCommand(t, "ca", "issue", "app", "-", "--secret-file", file); !strings.Contains(out, "PRIVATE KEY") {
-		t.Errorf("exit code %d, %q, %s", code, out, errs)
+		t.Errorf("ca issue exited with code %d and printed %q and %q, want a private key on stdout", code, out, errs)
 	}
 }
 

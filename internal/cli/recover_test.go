@@ -229,7 +229,7 @@ func TestWriteNewFile(t *testing.T) {
 	dir := t.TempDir()
 	name := filepath.Join(dir, "file")
 	if err := writeNewFile(name, func(io.Writer) error { return io.ErrShortWrite }); !errors.Is(err, io.ErrShortWrite) {
-		t.Errorf("after a failed write: %v", err)
+		t.Errorf("a failed write returned %v, want %v", err, io.ErrShortWrite)
 	}
 
 	for i, content := range []string{"old", "new and longer"} {
@@ -238,13 +238,18 @@ func TestWriteNewFile(t *testing.T) {
 			return err
 		})
 		if (err == nil) != (i == 0) {
-			t.Errorf("writing %q: %v", content, err)
+			t.Errorf("writing %q returned %v, want only the first write to succeed", content, err)
 		}
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
-		t.Errorf("%v, %v; want no temporary files", files, err)
+		t.Errorf("the directory contains %v with error %v, want one file and no temporary files", files, err)
 	}
-	if info, err := os.Stat(name); err != nil || info.Mode() != 0o600 || info.Size() != 3 {
-		t.Errorf("%+v, %v", info, err)
+	info, err := os.Stat(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode() != 0o600 || info.Size() != 3 {
+		t.Errorf("the file has mode %v and %d bytes, want -rw------- and the 3 bytes of the first write",
+			info.Mode(), info.Size())
 	}
 }

@@ -122,18 +122,20 @@ func TestStatusVerdict(t *testing.T) {
 		url := serveFixedSurvey(t, s, true)
 		code, stdout, stderr := runStatus(t, url)
 		if code != x.code || !strings.HasPrefix(stdout, x.want) || stderr != "" {
-			t.Errorf("%s: exit code %d\n%s%s", name, code, stdout, stderr)
+			t.Errorf("%s: the exit code is %d, want %d, the prefix %q and an empty stderr\nstdout: %s\nstderr: %s",
+				name, code, x.code, x.want, stdout, stderr)
 		}
 
 		code, stdout, _ = runStatus(t, url, "--json")
 		word, _, _ := strings.Cut(strings.ToLower(x.want), ":")
 		lines := slices.Collect(strings.Lines(stdout))
 		if code != x.code || len(lines) != len(s) {
-			t.Fatalf("%s: exit code %d with --json\n%s", name, code, stdout)
+			t.Fatalf("%s: --json gives exit code %d and %d lines, want %d and %d\n%s",
+				name, code, len(lines), x.code, len(s), stdout)
 		}
 		for i, line := range lines {
 			if !strings.HasPrefix(line, `{"verdict":"`+word) || !strings.Contains(line, fmt.Sprintf(`"id":%d,`, i+1)) {
-				t.Errorf("%s: %s", name, line)
+				t.Errorf("%s: the JSON line is %s, want the verdict %q and the ID %d", name, line, word, i+1)
 			}
 		}
 	}
@@ -245,8 +247,11 @@ func TestStatusUndoAndBackups(t *testing.T) {
 		}
 		got := s.text(now)
 		_, advice, _ := strings.Cut(got, "Advice:  ")
-		if !strings.Contains(got, x.want) || !strings.HasPrefix(advice, x.advice) || (advice == "") != (x.advice == "") {
-			t.Errorf("%s:\n%s", name, got)
+		if !strings.Contains(got, x.want) {
+			t.Errorf("%s: the status does not contain %q:\n%s", name, x.want, got)
+		}
+		if !strings.HasPrefix(advice, x.advice) || (advice == "") != (x.advice == "") {
+			t.Errorf("%s: the advice is %q, want %q at its start, or none if that is empty", name, advice, x.advice)
 		}
 	}
 }

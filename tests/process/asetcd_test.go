@@ -20,7 +20,7 @@ func TestProcessNamedEtcd(t *testing.T) {
 	harness.Must(t, errors.Join(os.Symlink(pontoontest.Binary(t), etcd), os.MkdirAll(filepath.Join(dir, "data/member/wal"), 0o700)))
 	for flag, want := range map[string]string{"--version": "etcd Version: 3.", "--help": "ETCD_* variables"} {
 		if got := harness.RunTool(t, etcd, flag); !strings.Contains(got, want) {
-			t.Errorf("%s: %s", flag, got)
+			t.Errorf("etcd %s printed %q, want it to contain %q", flag, got, want)
 		}
 	}
 	harness.Run(t, harness.Command(dir, nil, etcd, "--auto-tls")).WantFailure(2, "cannot honor --auto-tls")

@@ -24,11 +24,16 @@ func TestBench(t *testing.T) {
 
 	// Each client sends at least one request, however slow the machine is.
 	p := start("--op", "get", "--duration", "10ms", "--json")
-	code := p.Wait()
+	if code := p.Wait(); code != 0 {
+		t.Errorf("bench exited with code %d, want 0: %s%s", code, p.Stdout(), p.Stderr())
+	}
 	var res bench.Result
-	err := json.Unmarshal([]byte(p.Stdout()), &res)
-	if code != 0 || err != nil || res.Latency["get"].Count < 2 || res.ErrorCount != 0 {
-		t.Errorf("exit code %d, %v: %s%s", code, err, p.Stdout(), p.Stderr())
+	if err := json.Unmarshal([]byte(p.Stdout()), &res); err != nil {
+		t.Fatalf("could not decode the output of bench: %v: %s%s", err, p.Stdout(), p.Stderr())
+	}
+	if gets := res.Latency["get"].Count; gets < 2 || res.ErrorCount != 0 {
+		t.Errorf("bench reports %d gets and %d errors, want at least 2 gets and no errors: %s%s",
+			gets, res.ErrorCount, p.Stdout(), p.Stderr())
 	}
 	member.Want(http.StatusOK, http.MethodGet, "/v1/kv/bench/0000000004", "")
 

@@ -82,8 +82,9 @@ func TestProcessEtcd(t *testing.T) {
 	wantOneCompaction(t, ctx, c)
 	s.Procs[1].Stop()
 	web[2].Put("app/c", "later")
-	if until(3); !slices.Equal(got, []string{"by etcd", "by http", "later"}) {
-		t.Errorf("the watch received %q", got)
+	until(3)
+	if want := []string{"by etcd", "by http", "later"}; !slices.Equal(got, want) {
+		t.Errorf("the watch received %q, want %q", got, want)
 	}
 }
 

@@ -59,7 +59,7 @@ func (c releaseCall) send(t *testing.T, p *harness.Process) harness.Reply {
 	}
 	r, err := p.Try(c.method, c.target, c.body, headers...)
 	if err != nil || r.Status >= 500 {
-		t.Fatalf("%v: %v, %v", c, r, err)
+		t.Fatalf("the request %v returned %v and error %v, want a status below 500", c, r, err)
 	}
 	return r
 }

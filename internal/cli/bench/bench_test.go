@@ -119,8 +119,15 @@ func TestRate(t *testing.T) {
 			t.Fatal(err)
 		}
 		p90 := (time.Duration(res.Latency[opPut].P90) * time.Microsecond).Truncate(time.Millisecond)
-		if res.Ops != tt.ops || res.Unsent != tt.unsent || p90 != tt.p90 || res.MeasuredSeconds != 1 {
-			t.Errorf("%s: want %+v, got:\n%s", name, tt, res)
+		if res.Ops != tt.ops || res.Unsent != tt.unsent {
+			t.Errorf("%s: %d operations were done and %d not sent, want %d and %d",
+				name, res.Ops, res.Unsent, tt.ops, tt.unsent)
+		}
+		if p90 != tt.p90 {
+			t.Errorf("%s: the 90th percentile is %v, want %v", name, p90, tt.p90)
+		}
+		if res.MeasuredSeconds != 1 {
+			t.Errorf("%s: the measurement took %v seconds, want 1", name, res.MeasuredSeconds)
 		}
 		if tt.unsent > 0 {
 			wantText(t, res, "100 were due but not sent")

@@ -205,7 +205,8 @@ func TestRun(t *testing.T) {
 			memory := Memory{Limit: 1 << 30, Free: cmp.Or(c.free, 1<<30)}
 			report := Run(t.Context(), cmp.Or(c.snapshot, "snapshot.db"), strings.Fields(flags+c.flags), environ, memory)
 			if report.Verdict != c.verdict || !regexp.MustCompile("(?s)"+c.want).MatchString(report.String()) {
-				t.Errorf("%+v:\n%s", c, report)
+				t.Errorf("%+v: the verdict is %v, want %v and a report that matches %q:\n%s",
+					c, report.Verdict, c.verdict, c.want, report)
 			}
 		})
 	}
