@@ -57,14 +57,15 @@ func TestProcessDiskLow(t *testing.T) {
 	s.Procs[1].Stop()
 }
 
-// The server and pontoon recover refuse a data directory without a format number, and say how to keep its data.
+// The server and pontoon recover refuse a data directory without a format number, and say what to do instead.
 func TestOlderDataDirectory(t *testing.T) {
 	t.Parallel()
 	s := harness.StartCluster(t, 1)
 	s.Procs[1].Stop()
 	harness.Must(t, os.Remove(filepath.Join(s.DataDir(1), "format")))
-	s.Spawn(1).WantFailure(1, "pontoon restore")
-	harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1)).WantFailure(1, "pontoon restore")
+	const hint = "start this member with the version that wrote it"
+	s.Spawn(1).WantFailure(1, hint)
+	harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1)).WantFailure(1, hint)
 }
 
 // The backups of all releases stay readable. Never change the files in testdata/backups; add one when the format of

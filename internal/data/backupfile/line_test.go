@@ -17,7 +17,7 @@ import (
 func FuzzImportLine(f *testing.F) {
 	for _, s := range []string{
 		`{"key":"k","value":"v"}`, `{"key_b64":"/w==","value_b64":"AP8=","ttl":"30s"}`, `{"key":"k","delete":true}`,
-		`{"end":true,"items":2,"revision":3}`,
+		`{"end":true,"items":2,"revision":3}`, `{"token":"a","value_b64":"AA=="}`,
 		`{"key":"k","value":"\ud83d\ude00\n","create_revision":1,"mod_revision":2,"version":3,"lease":"4","expires":"2030-01-02T03:04:05Z"}`,
 		`{`, ``, ` {} x`,
 	} {
@@ -73,8 +73,8 @@ func FuzzImportLine(f *testing.F) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Fatalf("the fields of %q differ (-encoding/json +parseLine):\n%s", line, diff)
 		}
-		if e.trailer.End {
-			return
+		if e.trailer.End || e.Token != "" {
+			return // these lines have no key
 		}
 		if e.Key == "" || len(e.Key) > l.KeyBytes {
 			t.Fatalf("%q was accepted with a key of %d bytes, want 1 to %d", line, len(e.Key), l.KeyBytes)
