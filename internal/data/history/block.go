@@ -314,21 +314,27 @@ func (b *block) latest() []int {
 	return all
 }
 
-// changedAfter returns the key number of each key in the span that has an event after a revision, along with the
-// position of the key's latest event up to that revision, or -1 if there is none.
-func (b *block) changedAfter(revision int64, span record.Span) iter.Seq2[int, int] {
-	return func(yield func(key, at int) bool) {
-		if revision < b.first && span == (record.Span{}) { // all keys qualify, so there is no need to read the events
-			for key := range b.bases {
-				if !yield(key, -1) {
-					return
-				}
+// changedAfter returns the key number of each key that has an event after a revision, along with the position of the
+// key's latest event up to that revision, or -1 if there is none.
+func (b *block) changedAfter(revision int64) iter.Seq2[int, int] {
+	if revision >= b.first {
+		return changedKeys(b.from(revision + 1))
+	}
+	return func(yield func(key, at int) bool) { // all keys qualify, so there is no need to read the events
+		for key := range b.bases {
+			if !yield(key, -1) {
+				return
 			}
-			return
 		}
+	}
+}
 
-		start := math.MaxInt // position of the span's first event after the revision
-		for e := range onlyMatches(b.search(revision+1, span)) {
+// changedKeys returns each key number in the events once, along with the position of the key's previous event. The
+// events must be in order, and must not skip an event of any of their keys.
+func changedKeys(events iter.Seq[packedEvent]) iter.Seq2[int, int] {
+	return func(yield func(key, at int) bool) {
+		start := math.MaxInt // position of the first event
+		for e := range events {
 			start = min(start, e.at)
 			if e.prev < start && !yield(e.key, e.prev) {
 				return

@@ -222,7 +222,7 @@ func (h History) Rewind(revision int64, span record.Span) iter.Seq[Step] {
 		oldest := h.archive.find(revision + 1)
 		for i := h.archive.len() - 1; i >= oldest; i-- {
 			b := h.archive.block(i)
-			for key, at := range b.changedAfter(revision, span) {
+			for key, at := range b.searchChanged(revision, span) {
 				if !yield(b.stepTo(key, at)) {
 					return
 				}

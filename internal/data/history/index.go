@@ -123,10 +123,7 @@ func (x *keyIndex[E]) covering(p part[E], revision int64) *sortedPart[E] {
 // reports false if the spans have more than maxLookup events.
 func (s *sortedPart[E]) lookup(spans []record.Span, first, last int64) (positions []uint32, ok bool) {
 	for _, span := range spans {
-		found := s.positions[s.countBelow(s.positions, span.Start):]
-		if span.End != "" {
-			found = found[:s.countBelow(found, span.End)]
-		}
+		found := s.within(span)
 		if len(positions)+len(found) > maxLookup {
 			return nil, false
 		}
@@ -139,6 +136,15 @@ func (s *sortedPart[E]) lookup(spans []record.Span, first, last int64) (position
 	})
 	slices.Sort(positions)
 	return slices.Compact(positions), true // the spans may overlap
+}
+
+// within returns the positions of the events in a span, in the order of their keys.
+func (s *sortedPart[E]) within(span record.Span) []uint32 {
+	found := s.positions[s.countBelow(s.positions, span.Start):]
+	if span.End != "" {
+		found = found[:s.countBelow(found, span.End)]
+	}
+	return found
 }
 
 // countBelow returns how many of the positions, which are sorted by key, belong to keys below limit.
@@ -164,6 +170,31 @@ func sortedNumbers(n int, key func(uint32) string) []uint32 {
 // search is keyIndex.search for the block.
 func (b *block) search(from int64, spans ...record.Span) iter.Seq2[packedEvent, bool] {
 	return b.index.search(b, from, spans)
+}
+
+// searchChanged is changedAfter for the keys in a span. Unless the index helps, it compares each changed key with the
+// span only once, whereas search would compare it for each event. This matters for the pages of large lists.
+func (b *block) searchChanged(revision int64, span record.Span) iter.Seq2[int, int] {
+	sorted := b.index.covering(b, b.first)
+	if sorted != nil && len(sorted.within(span)) <= maxLookup {
+		return changedKeys(onlyMatches(b.search(revision+1, span)))
+	}
+
+	return func(yield func(key, at int) bool) {
+		matches := 0
+		for key, at := range b.changedAfter(revision) {
+			if !span.Contains(b.bases[key].Key()) {
+				continue
+			}
+			matches++
+			if !yield(key, at) {
+				return
+			}
+		}
+		if sorted == nil && matches <= maxLookup { // an index would probably have helped
+			b.index.wasted.Add(int64(b.events))
+		}
+	}
 }
 
 func (b *block) extent() (first, last int64, events int) { return b.first, b.last, b.events }

@@ -101,3 +101,47 @@ func TestSearchSkipsOtherKeys(t *testing.T) {
 		checkScan(t, s.read(), 1, record.Prefix("other/")) // too many for a lookup
 	}
 }
+
+// Repeated reads of a few keys at an old revision index the blocks, and get the same result with the index as without.
+// Reads of many keys do not pay for an index, because they cannot use it.
+func TestRewindIndexesOnlyForFewKeys(t *testing.T) {
+	s := newStore(Limits{Total: 1 << 30, Block: 1 << 30})
+	s.put("few/a", "old")
+	revision := s.revision
+	for i := range maxLookup + 1 {
+		s.put(fmt.Sprint("many/", i), "")
+	}
+	s.put("few/a", "new", "newer")
+	s.put("few/b", "new")
+
+	rewind := func(prefix string) (steps []string) {
+		for step := range s.read().Rewind(revision, record.Prefix(prefix)) {
+			if step.Delete {
+				steps = append(steps, "delete "+step.Record.Key())
+			} else {
+				steps = append(steps, fmt.Sprintf("put %s=%s", step.Record.Key(), step.Record.Entry().Value))
+			}
+		}
+		return steps
+	}
+	indexed := func() bool { return s.archive.last.index.mu.sorted != nil }
+
+	for range 2 * scansPerSort {
+		if got := len(rewind("many/")); got != maxLookup+1 {
+			t.Fatalf("rewinding many/ takes %d steps, want %d", got, maxLookup+1)
+		}
+	}
+	if indexed() {
+		t.Error("rewinding many/ has indexed the block, want no index")
+	}
+
+	want := []string{"put few/a=old", "delete few/b"}
+	for range 2 * scansPerSort {
+		if got := rewind("few/"); !slices.Equal(got, want) {
+			t.Fatalf("the steps that rewind few/ are %q, want %q (indexed: %t)", got, want, indexed())
+		}
+	}
+	if !indexed() {
+		t.Error("rewinding few/ has not indexed the block, want an index")
+	}
+}
