@@ -86,9 +86,12 @@ func TestSecretFile(t *testing.T) {
 			// A TLS server closes the connection after its response to plain HTTP. If a body arrived after
 			// that, the kernel would reset the connection, and the response could be lost.
 			revision, err := cl.Put(t.Context(), "k", nil, nil)
-			failed := err != nil && c.err != "" && strings.Contains(err.Error(), c.err)
-			if succeeded := err == nil && c.err == "" && revision == 7; !failed && !succeeded {
-				t.Errorf("%d, %v", revision, err)
+			if c.err == "" {
+				if err != nil || revision != 7 {
+					t.Errorf("Put returned revision %d, %v; want revision 7", revision, err)
+				}
+			} else if err == nil || !strings.Contains(err.Error(), c.err) {
+				t.Errorf("Put returned the error %v, want one that contains %q", err, c.err)
 			}
 		})
 	}

@@ -15,9 +15,14 @@ func TestUnreachableClusterIsReported(t *testing.T) {
 	t.Parallel()
 	code, _, stderr := runCommand(t, "get", "a", "--endpoints", "127.0.0.1:1", "--timeout", "2500ms")
 	first, last, _ := strings.Cut(stderr, "\n")
-	if code != 1 || !strings.Contains(first, "refused; trying again") ||
-		!strings.Contains(last, "check that the members are running") || strings.Count(last, "\n") != 1 {
-		t.Errorf("exit code %d\n%s", code, stderr)
+	if code != 1 {
+		t.Errorf("the exit code is %d, want 1\n%s", code, stderr)
+	}
+	if want := "refused; trying again"; !strings.Contains(first, want) {
+		t.Errorf("the first line of stderr is %q, want it to contain %q", first, want)
+	}
+	if want := "check that the members are running"; !strings.Contains(last, want) || strings.Count(last, "\n") != 1 {
+		t.Errorf("the rest of stderr is %q, want one line that contains %q", last, want)
 	}
 }
 

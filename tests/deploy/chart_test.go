@@ -62,7 +62,7 @@ func TestChartRejectsMistakes(t *testing.T) {
 	} {
 		out, err := exec.Command("helm", "template", chart, "--set", values).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), want) {
-			t.Errorf("%s: %v, %.200s", values, err, out)
+			t.Errorf("helm template --set %s returned %v, %.200s; want an error that contains %q", values, err, out, want)
 		}
 	}
 }

@@ -201,7 +201,7 @@ func TestDeployImage(t *testing.T) {
 	cmd.Dir = "../.."
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%s\n%v: %s", script, err, out)
+		t.Fatalf("could not build the image: %v: %s\nthe script was:\n%s", err, out, script)
 	}
 	root := harness.Tail(string(out), 1)
 	t.Cleanup(func() { _ = exec.Command("sh", "-c", buildah+" umount c").Run() }) // so that dir can be deleted

@@ -62,7 +62,8 @@ func TestDeployNotify(t *testing.T) {
 				if message == "READY=1" {
 					one.Want(http.StatusOK, http.MethodGet, "/readyz", "")
 				}
-				if count[message]++; message == "" {
+				count[message]++
+				if message == "" {
 					t.Fatalf("timed out waiting for a message after %v", count)
 				}
 			}

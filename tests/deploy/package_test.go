@@ -135,7 +135,7 @@ func TestPackage(t *testing.T) {
 		t.Skipf("cannot mount a copy of %s:\n%s", root, out)
 	}
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("the script that tests the package failed: %v\n%s", err, out)
 	}
 }
 

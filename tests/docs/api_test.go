@@ -160,7 +160,8 @@ func (s *docShell) run(command string) (output string) {
 	_, err := fmt.Fprintf(s.in, "%s\necho; printf %%s '%s'\n", command, endOfStep)
 	harness.Must(s.T, err)
 	poll.Within(s.T, 2*poll.Timeout, command, func() (done bool) {
-		if output, _, done = strings.Cut(s.Stdout()[s.read:], endOfStep); !s.Running() {
+		output, _, done = strings.Cut(s.Stdout()[s.read:], endOfStep)
+		if !s.Running() {
 			s.T.Fatalf("the shell exited during %s\n%s", command, s.Stdout()[s.read:])
 		}
 		return done
@@ -281,14 +282,16 @@ func (x *docExchange) validate(t *testing.T, d *openapitest.Document, where stri
 			t.Errorf("%s: the header %s: %s is not documented", what, name, x.header.Get(name))
 		}
 	}
-	if x.status < 300 && x.status != http.StatusNoContent || x.status >= 400 {
+	successWithContent := x.status < 300 && x.status != http.StatusNoContent
+	if successWithContent || x.status >= 400 {
 		media, _, _ := strings.Cut(x.header.Get("Content-Type"), ";")
 		content, ok := response.Content[media]
 		if x.header.Get("Preference-Applied") == "return=representation" {
 			// Only status 200 declares this body, because generated clients would always expect it with 201.
 			content, ok = op.Response(http.StatusOK).Content[media]
 		}
-		if !ok && (x.method != http.MethodHead && (len(x.responseBody) > 0 || x.status != http.StatusCreated)) {
+		createdWithoutBody := x.status == http.StatusCreated && len(x.responseBody) == 0
+		if !ok && x.method != http.MethodHead && !createdWithoutBody {
 			t.Errorf("%s: the media type %q is not documented", what, media)
 		}
 		if len(x.responseBody) > 0 && (!x.truncated || op.Path == "/v1/watch") {
@@ -326,7 +329,7 @@ func checkDocBody(t *testing.T, d *openapitest.Document, what, media string, sch
 	}
 	for _, text := range texts {
 		if err := d.Validate(schema, text); err != nil {
-			t.Errorf("%s: %v\n%s", what, err, text)
+			t.Errorf("%s: the body does not match its schema: %v\n%s", what, err, text)
 		}
 	}
 }

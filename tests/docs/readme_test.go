@@ -114,7 +114,8 @@ func (r *readmeRun) block(b readmeBlock) {
 	r.t.Helper()
 	for i, line := range strings.Split(strings.TrimSpace(b.text), "\n") {
 		r.where = fmt.Sprintf("README.md:%d: %s", b.line+i, line)
-		if r.line(line); r.t.Failed() {
+		r.line(line)
+		if r.t.Failed() {
 			return
 		}
 	}
@@ -151,7 +152,7 @@ func (r *readmeRun) shell(command string) string {
 	const curl = `curl() { command curl -sS --max-time 20 "$@"; }`
 	out, err := r.command(curl + "\n" + command).CombinedOutput()
 	if err != nil {
-		r.t.Errorf("%s\n%v: %s", r.where, err, out)
+		r.t.Errorf("%s\nthe command failed: %v: %s", r.where, err, out)
 	}
 	return strings.TrimSpace(string(out))
 }

@@ -53,7 +53,10 @@ func (p *s3Proxy) forward(client net.Conn, address string) {
 	go func() { _, _ = io.Copy(client, server); client.Close() }()
 	for b := make([]byte, 32<<10); err == nil; {
 		n, rerr := client.Read(b)
-		if fault := p.fault.Load(); rerr != nil || fault != nil && !(*fault)(b[:n]) {
+		if rerr != nil {
+			return
+		}
+		if fault := p.fault.Load(); fault != nil && !(*fault)(b[:n]) {
 			return
 		}
 		_, err = server.Write(b[:n])
@@ -96,7 +99,8 @@ func TestBucketFaults(t *testing.T) {
 			s.Procs[1].Stop()
 			verify()
 
-			if f := func(b []byte) bool { return fault(t, b) }; fault != nil {
+			if fault != nil {
+				f := func(b []byte) bool { return fault(t, b) }
 				proxy.fault.Store(&f)
 			} else {
 				s.Env = append(slices.Clone(proxy.env), "AWS_SECRET_ACCESS_KEY=wrong")
@@ -134,7 +138,7 @@ func TestBucketAfterRestart(t *testing.T) {
 		cmd := harness.Command(s.Dir, append(proxy.env, "PONTOON_ENDPOINTS="+s.ClientURL(1)), s.Binary, args...)
 		out, err := cmd.CombinedOutput()
 		if err != nil {
-			t.Fatalf("%s: %v: %s", args, err, out)
+			t.Fatalf("the command %q failed: %v: %s", args, err, out)
 		}
 		return string(out)
 	}

@@ -60,8 +60,12 @@ func increment(ctx context.Context, urls []string, id int, added *harness.Progre
 		value, err := strconv.Atoi(now.Body)
 		a := ask(http.MethodPut, strconv.Itoa(value+1), "If-Match", now.Header.Get("ETag"),
 			"Idempotency-Key", fmt.Sprintf("writer-%d-%d", id, n))
-		if err != nil || a.Status != http.StatusNoContent && a.Status != http.StatusPreconditionFailed {
-			added.T.Errorf("the read returned %d %q, and the write %d %q", now.Status, now.Body, a.Status, a.Body)
+		if err != nil {
+			added.T.Errorf("the read of the counter returned %d %q, want a number", now.Status, now.Body)
+			return
+		}
+		if a.Status != http.StatusNoContent && a.Status != http.StatusPreconditionFailed {
+			added.T.Errorf("the write of the counter returned %d %q, want 204 or 412", a.Status, a.Body)
 			return
 		}
 		if a.Status == http.StatusNoContent { // otherwise another writer was faster
@@ -113,10 +117,12 @@ func watchUntilEnd(t *testing.T, urls []string, at int, from int64) (changes []a
 			if lines.Decode(&c) != nil {
 				break
 			}
-			if last = c.Revision; len(c.Events) == 0 {
+			last = c.Revision
+			if len(c.Events) == 0 {
 				continue
 			}
-			if changes = append(changes, c); c.Events[0].Entry.Key == "w/end" {
+			changes = append(changes, c)
+			if c.Events[0].Entry.Key == "w/end" {
 				return changes
 			}
 		}

@@ -215,7 +215,10 @@ func TestExamplesWatchFailsOver(t *testing.T) {
 				bad := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					if !failedAt.CompareAndSwap(nil, new(time.Now())) {
 						fail(w, r)
-					} else if respond(w, 5, "value-1", true); name == "silent" {
+						return
+					}
+					respond(w, 5, "value-1", true)
+					if name == "silent" {
 						fail(w, r)
 					}
 				}))
@@ -417,8 +420,11 @@ func TestExamplesWithToken(t *testing.T) {
 			example := exampleCommand(t, program.Language)
 			for token, want := range map[string]int{token: 3, "ptn_x": 1} {
 				p := runExample(t, example, append(env, "PONTOON_TOKEN="+token), "lock", "job", "sh", "-c", "exit 3")
-				if code := p.Wait(); code != want || want == 1 && p.Stderr() == "" {
+				if code := p.Wait(); code != want {
 					t.Errorf("with token %s: exit code %d, want %d: %s", token, code, want, p.Stderr())
+				}
+				if want == 1 && p.Stderr() == "" {
+					t.Errorf("with token %s: stderr is empty, want an error message", token)
 				}
 			}
 

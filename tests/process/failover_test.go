@@ -103,7 +103,8 @@ func TestProcessFrozenLeader(t *testing.T) {
 		read := func(when string) {
 			a, err := frozen.Try(http.MethodGet, "/"+key, "")
 			refused := a.Status == http.StatusServiceUnavailable || a.Status == http.StatusGatewayTimeout
-			if err != nil || !refused && (a.Status != http.StatusOK || a.Body != "after") {
+			current := a.Status == http.StatusOK && a.Body == "after"
+			if err != nil || (!refused && !current) {
 				t.Errorf("read sent %s: %d %q %v, want the new value, 503 or 504", when, a.Status, a.Body, err)
 			}
 		}
@@ -202,7 +203,8 @@ func TestQuorumLost(t *testing.T) {
 			at := time.Now()
 			a, err := last.Try(method, target, "new")
 			took := time.Since(at)
-			if err != nil || a.Status != http.StatusServiceUnavailable && a.Status != http.StatusGatewayTimeout {
+			refused := a.Status == http.StatusServiceUnavailable || a.Status == http.StatusGatewayTimeout
+			if err != nil || !refused {
 				t.Errorf("%s %s: %d %q %v, want 503 or 504", method, target, a.Status, a.Body, err)
 			}
 			if took > limit {
@@ -252,7 +254,8 @@ func TestRemoveLeader(t *testing.T) {
 	left := s.Others(0)
 	s.KillAll()
 	for _, id := range left {
-		if s.Listed = 3; id == 4 {
+		s.Listed = 3
+		if id == 4 {
 			s.Listed = 4
 		}
 		s.Spawn(id)

@@ -440,7 +440,7 @@ func TestProcessAsEtcd(t *testing.T) {
 	all[2].waitReady()
 	c = all[2].dial(t, "", "")
 	if r, err := c.Get(ctx, "key"); err != nil || r.Count != 1 || r.Header.MemberId != 4 {
-		t.Fatalf("%v, %v", r, err)
+		t.Fatalf("a get on the restarted member returned %v, %v; want one key from member 4", r, err)
 	}
 	all[0].Kill()
 	all[1].Kill()

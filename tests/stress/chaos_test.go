@@ -167,7 +167,10 @@ func (x *chaos) insist(id int, method, target, body string, status int, done ...
 		var err error
 		var e api.Error
 		a, err = x.Procs[id].Send(x.T.Context(), method, target, body, "Accept", "application/json")
-		if a.Status == status || json.Unmarshal([]byte(a.Body), &e) == nil && slices.Contains(done, e.Code) {
+		if a.Status == status {
+			return true
+		}
+		if json.Unmarshal([]byte(a.Body), &e) == nil && slices.Contains(done, e.Code) {
 			return true
 		}
 		if result := fmt.Sprintf("%d %s (%v)", a.Status, e.Detail, err); result != logged {

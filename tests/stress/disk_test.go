@@ -412,8 +412,11 @@ func TestProcessLostSync(t *testing.T) {
 	read := func() (statuses []int) {
 		for i := range acked + 1 {
 			a, err := s.Procs[1].Try(http.MethodGet, fmt.Sprintf("/large-%d", i), "")
-			if err != nil || i < acked && a.Body != large {
-				t.Errorf("read acknowledged write %d of %d: %d, %v", i, acked, a.Status, err)
+			if err != nil {
+				t.Errorf("the read of /large-%d failed: %v", i, err)
+			} else if i < acked && a.Body != large {
+				t.Errorf("the read of acknowledged write %d of %d returned %d with %d bytes, want the %d bytes written",
+					i, acked, a.Status, len(a.Body), len(large))
 			}
 			statuses = append(statuses, a.Status)
 		}

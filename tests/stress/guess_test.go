@@ -116,8 +116,11 @@ func TestPasswordGuessing(t *testing.T) {
 			h := honestClient{send: send, pause: 50 * time.Millisecond}
 			p99 := h.runWhile(running)
 			t.Logf("%s: %d rounds, median %v, p99 %v", name, len(h.latencies), h.latencies[len(h.latencies)/2], p99)
-			if len(h.errors) > 0 || p99 >= time.Second && !strings.HasSuffix(name, "login") {
-				t.Errorf("the well-behaved %s client was too slow, or had failures: %v", name, h.errors)
+			if len(h.errors) > 0 {
+				t.Errorf("the well-behaved %s client had the failures %v, want none", name, h.errors)
+			}
+			if p99 >= time.Second && !strings.HasSuffix(name, "login") {
+				t.Errorf("the well-behaved %s client had a p99 latency of %v, want less than 1s", name, p99)
 			}
 		})
 	}

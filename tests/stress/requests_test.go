@@ -128,10 +128,12 @@ func (c *catalog) convert(m protoreflect.MessageDescriptor) schema {
 				field.Enum = append(field.Enum, f.Enum().Values().Get(j).Number())
 			}
 		}
-		if item := field; f.IsList() {
+		if f.IsList() {
+			item := field
 			field = schema{Type: "array", Items: &item}
 		}
-		if s.Properties[string(f.Name())] = field; f.ContainingOneof() != nil {
+		s.Properties[string(f.Name())] = field
+		if f.ContainingOneof() != nil {
 			s.OneOf = append(s.OneOf, schema{Required: []string{string(f.Name())}})
 		}
 	}
@@ -222,7 +224,7 @@ func (g *generator) list(separator string, element func() string) string {
 	n, outer, seed := pick(g.rand, []int{1, 1, 1, 3, 16, 128}), g.rand, g.rand.Uint64()
 	defer func() { g.rand = outer }()
 	var all []string
-	for len(all) == 0 || len(all) < n && g.room > 0 {
+	for len(all) == 0 || (len(all) < n && g.room > 0) {
 		if n > 3 {
 			g.rand = rand.New(rand.NewPCG(seed, 0))
 		}

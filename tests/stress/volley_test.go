@@ -82,7 +82,9 @@ func (r *request) send(ctx context.Context, t *http.Transport, body io.Reader, l
 	if err != nil {
 		return nil, err
 	}
-	if req.Header, req.ContentLength = r.header, int64(length); length == 0 {
+	req.Header = r.header
+	req.ContentLength = int64(length)
+	if length == 0 {
 		req.Body = nil
 	}
 	return t.RoundTrip(req)
@@ -101,7 +103,8 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 		defer time.AfterFunc(200*time.Millisecond, cancel).Stop()
 		size, _ = io.CopyN(io.Discard, resp.Body, 1<<20)
 		_ = resp.Body.Close()
-		if status = resp.StatusCode; c.rpc != nil && r.protocol == "h2" {
+		status = resp.StatusCode
+		if c.rpc != nil && r.protocol == "h2" {
 			status = cmp.Or(grpcToHTTP[resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status")], http.StatusConflict)
 		}
 		if (resp.ProtoMajor == 2) != (r.protocol == "h2") {
@@ -119,7 +122,8 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 	if a.mu.results[name] == nil {
 		a.mu.results[name] = map[int]int{}
 	}
-	if a.mu.results[name][status]++; costs[2] {
+	a.mu.results[name][status]++
+	if costs[2] {
 		a.mu.slow = append(a.mu.slow[max(0, len(a.mu.slow)-20):], fmt.Sprintf("%s %.100s %.100q", r.method, r.target, r.body))
 	}
 	return status, costs

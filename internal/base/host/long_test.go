@@ -17,7 +17,8 @@ func TestBusyManager(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	log := zap.New(core)
 	for start := time.Now(); logs.Len() == 0; { // until its queue is full
-		if Notify(log, Ready); time.Since(start) > time.Minute {
+		Notify(log, Ready)
+		if time.Since(start) > time.Minute {
 			t.Fatal("everything was sent, although nothing is read")
 		}
 	}

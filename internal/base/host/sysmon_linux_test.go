@@ -88,7 +88,7 @@ func run(t *testing.T, cmd *exec.Cmd, env ...string) report {
 	}
 	var r report
 	if err := json.Unmarshal([]byte(out.String()), &r); err != nil {
-		t.Fatalf("%v: %s", err, out.String())
+		t.Fatalf("the child process printed %q, want a report in JSON: %v", out.String(), err)
 	}
 	return r
 }

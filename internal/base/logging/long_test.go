@@ -12,6 +12,6 @@ func TestSyncIsBounded(t *testing.T) {
 	log, _, _ := stalled(t)
 	start := time.Now()
 	if err := log.Sync(); err == nil || time.Since(start) < syncTimeout {
-		t.Errorf("after %v: %v", time.Since(start), err)
+		t.Errorf("Sync returned %v after %v, want an error after at least %v", err, time.Since(start), syncTimeout)
 	}
 }

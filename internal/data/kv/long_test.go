@@ -171,8 +171,11 @@ func TestTxnTooLarge(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := tt.s.Clone()
 			r := s.Apply(2, &Batch{Commands: []Command{tt.c}}, nil)[0]
-			if (r.Refused == RefusedTooLarge) != tt.refused || tt.refused && s.Revision() != tt.s.Revision() {
-				t.Errorf("%+v", r.Refused)
+			if got := r.Refused == RefusedTooLarge; got != tt.refused {
+				t.Errorf("the transaction is refused as too large: %v (refusal %+v), want %v", got, r.Refused, tt.refused)
+			}
+			if tt.refused && s.Revision() != tt.s.Revision() {
+				t.Errorf("the revision after a refused transaction is %d, want %d", s.Revision(), tt.s.Revision())
 			}
 			check(t, s)
 			if tt.refused {
@@ -185,8 +188,11 @@ func TestTxnTooLarge(t *testing.T) {
 					size += len(e.Key) + len(e.Value)
 				}
 			}
-			if items > MaxTxnItems || items > 1 && size > MaxTxnReadBytes {
-				t.Errorf("%d items with %d bytes", items, size)
+			if items > MaxTxnItems {
+				t.Errorf("the transaction returned %d items, want at most %d", items, MaxTxnItems)
+			}
+			if items > 1 && size > MaxTxnReadBytes {
+				t.Errorf("the transaction returned %d bytes in %d items, want at most %d bytes", size, items, MaxTxnReadBytes)
 			}
 		})
 	}

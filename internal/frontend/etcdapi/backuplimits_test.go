@@ -150,7 +150,7 @@ func throughBackup(t *testing.T, s *kv.State) *kv.State {
 	handler := httpapi.New(n, httpapi.Routes{}, limits, who, httpapi.NewMetrics(registry, who), registry, zap.NewNop())
 	handler.ServeHTTP(w, httptest.NewRequest("POST", "/v1/kv?restore=true", bytes.NewReader(backup)))
 	if w.Code != 200 {
-		t.Fatalf("%d %.500s", w.Code, w.Body)
+		t.Fatalf("the restore returned %d %.500s, want 200", w.Code, w.Body)
 	}
 	return n.State
 }
@@ -173,7 +173,7 @@ func throughSnapshot(t *testing.T, s *kv.State) *kv.State {
 	}
 	loaded, err := etcdsnap.Read(path, etcdsnap.Limits{NoSecret: true})
 	if err != nil {
-		t.Fatalf("%.500v", err)
+		t.Fatalf("could not read the snapshot that was just written: %.500v", err)
 	}
 	s.Ascend("", func(e record.Entry) bool {
 		if got, _ := loaded.Get(e.Key); got.Lease != e.Lease {

@@ -124,7 +124,7 @@ func TestImportOfExport(t *testing.T) {
 			query = ""
 		}
 		if imported := ask(t, to, "POST", "/v1/kv"+query, export.Body); imported.Status != 200 {
-			t.Fatalf("%d %s", imported.Status, imported.Body)
+			t.Fatalf("the import%s returned %d %s, want 200", query, imported.Status, imported.Body)
 		}
 		if got, want := stateOf(b), stateOf(a); !maps.Equal(got, want) {
 			t.Fatalf("imported %q, exported %q", got, want)
@@ -147,7 +147,8 @@ func TestImportMany(t *testing.T) {
 	h.ServeHTTP(w, r)
 	if want := fmt.Sprintf(`{"put":%d,"deleted":0,"skipped":0,"revision":%d}`+"\n", lines, lines); w.Code != 200 ||
 		w.Body.String() != want || ops != maxChunkLines {
-		t.Errorf("%d %s, chunks of %d", w.Code, w.Body, ops)
+		t.Errorf("the import returned %d %q with chunks of up to %d lines, want 200 %q with chunks of %d",
+			w.Code, w.Body, ops, want, maxChunkLines)
 	}
 }
 
@@ -194,7 +195,7 @@ func TestTooLargeGetsResponse(t *testing.T) {
 		c.Send("PUT /v1/kv/big HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\n" + headers + "\r\n")
 		if strings.Contains(headers, "Expect") {
 			if line, err := c.Reader.ReadString('\n'); err != nil || !strings.Contains(line, " 100 ") {
-				t.Fatalf("%q, %v", line, err)
+				t.Fatalf("the response to Expect starts with %q, %v; want status 100", line, err)
 			}
 			c.Reader.ReadString('\n')
 		}
@@ -205,7 +206,8 @@ func TestTooLargeGetsResponse(t *testing.T) {
 		}
 		a := c.Response("PUT")
 		if p := problemOf(t, a); p.Code != api.CodeTooLarge || !strings.Contains(p.Detail, "--max-value-bytes") {
-			t.Errorf("%s: %+v", headers, p)
+			t.Errorf("a large put with the headers %q fails with %+v, want %s and a detail that names --max-value-bytes",
+				headers, p, api.CodeTooLarge)
 		}
 	}
 }

@@ -91,7 +91,9 @@ func (l *crashLife) save(term, vote, commit uint64, ents ...*raftpb.Entry) {
 		for _, e := range ents {
 			p.Entries[e.GetIndex()] = e.GetTerm()
 		}
-		if p.Term, p.Vote = term, vote; synced {
+		p.Term = term
+		p.Vote = vote
+		if synced {
 			p.Commit = commit
 		}
 	})
@@ -313,8 +315,9 @@ func finishRetirement(t *testing.T, d *Store, last uint64) string {
 // brokenBy describes how the loaded data breaks the promise, or returns "".
 func (p *promise) brokenBy(r *Loaded) string {
 	hs := r.Hard
-	if hs.GetTerm() < p.Term || hs.GetTerm() == p.Term && p.Vote != 0 && hs.GetVote() != p.Vote {
-		return fmt.Sprintf("the hard state is %v", hs)
+	voteChanged := hs.GetTerm() == p.Term && p.Vote != 0 && hs.GetVote() != p.Vote
+	if hs.GetTerm() < p.Term || voteChanged {
+		return fmt.Sprintf("the hard state is %v, but term %d and vote %d were promised", hs, p.Term, p.Vote)
 	}
 	if r.Snap.Index > 0 && p.Hash[r.Snap.Index] != 0 && r.State.Hash() != p.Hash[r.Snap.Index] {
 		return fmt.Sprintf("the snapshot at %d contains wrong data", r.Snap.Index)

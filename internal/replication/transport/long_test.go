@@ -309,8 +309,9 @@ func TestSlowPeers(t *testing.T) {
 	all.Wait()
 	for path, body := range map[string][]byte{"/raft": make([]byte, largeMessageBytes+1), "/raft/snapshot": size(0)} {
 		w := httptest.NewRecorder() // a connection could miss the short timeout
-		if e.Handler(nil).ServeHTTP(w, e.request(t, http.MethodPost, path, 2, nil, bytes.NewReader(body))); w.Code != 400 {
-			t.Errorf("%s afterwards: %d %s", path, w.Code, w.Body)
+		e.Handler(nil).ServeHTTP(w, e.request(t, http.MethodPost, path, 2, nil, bytes.NewReader(body)))
+		if w.Code != 400 {
+			t.Errorf("after the slow peers, an invalid request to %s returns %d %s, want 400", path, w.Code, w.Body)
 		}
 	}
 }

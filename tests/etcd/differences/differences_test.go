@@ -52,7 +52,8 @@ func (p *pair) differences(all []request) iter.Seq2[*difference, error] {
 		for i, r := range all {
 			etcd, pontoon := both(p, func(s *server) response { return s.do(r) })
 			if d := compare(r, etcd, pontoon); d != nil {
-				if d.request = i; !yield(d, nil) {
+				d.request = i
+				if !yield(d, nil) {
 					return
 				}
 			}

@@ -132,7 +132,8 @@ func (g generator) fill(m protoreflect.Message, depth int) {
 		if f.Name() == "request_txn" && depth > 5 {
 			return
 		}
-		if g.set(m, f, depth); m.Descriptor().Name() == "Compare" && g.percent(98) { // the target must match the union
+		g.set(m, f, depth)
+		if m.Descriptor().Name() == "Compare" && g.percent(98) { // the target must match the union
 			m.Set(fields.ByName("target"), protoreflect.ValueOfEnum(protoreflect.EnumNumber(f.Index()-fields.ByName("version").Index())))
 		}
 	}
@@ -163,7 +164,8 @@ func (g generator) set(m protoreflect.Message, f protoreflect.FieldDescriptor, d
 	switch {
 	case f.IsList():
 		for range g.IntN(4) {
-			if list := m.Mutable(f).List(); f.Message() != nil {
+			list := m.Mutable(f).List()
+			if f.Message() != nil {
 				g.fill(list.AppendMutable().Message(), depth+1)
 			} else {
 				list.Append(g.value(f))

@@ -33,7 +33,8 @@ func (p *pair) reduce(all []request, d *difference) string {
 				break
 			}
 			changed := slices.Clone(all)
-			if changed[i].msg = smaller; !attempt(changed) {
+			changed[i].msg = smaller
+			if !attempt(changed) {
 				n++
 			}
 		}
@@ -55,7 +56,8 @@ func removeField(msg proto.Message, n int) (smaller proto.Message, ok bool) {
 		if n--; n >= 0 {
 			return nil
 		}
-		if ok = true; step.Kind() == protopath.FieldAccessStep {
+		ok = true
+		if step.Kind() == protopath.FieldAccessStep {
 			p.Index(-2).Value.Message().Clear(step.FieldDescriptor())
 			return protorange.Terminate
 		}

@@ -122,7 +122,8 @@ func (s *server) doGRPC(ctx context.Context, method protoreflect.MethodDescripto
 			r.err = errorText(err)
 			return r
 		}
-		if r.fields = append(r.fields, s.messageFields("", out)...); method.Name() == "Watch" {
+		r.fields = append(r.fields, s.messageFields("", out)...)
+		if method.Name() == "Watch" {
 			return r
 		}
 	}
@@ -151,7 +152,8 @@ func (s *server) doHTTP(ctx context.Context, method, path, headers, body string,
 	}
 	for _, h := range strings.Fields(headers) {
 		name, value, _ := strings.Cut(h, ":")
-		if req.Header.Set(name, value); name == "Host" {
+		req.Header.Set(name, value)
+		if name == "Host" {
 			req.Host = value
 		}
 	}

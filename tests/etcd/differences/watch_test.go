@@ -167,7 +167,8 @@ func (all messages) add(r *pb.WatchResponse) {
 	}
 	m := all[r.WatchId]
 	m.events = append(m.events, r.Events...)
-	if r.Events = nil; r.Created || r.Canceled {
+	r.Events = nil
+	if r.Created || r.Canceled {
 		m.control = append(m.control, r)
 	}
 }

@@ -205,7 +205,8 @@ func (k *kubernetes) killLeader(c *cluster) {
 			if seen[name] {
 				k.Errorf("the watch returned %s twice", name)
 			}
-			if seen[name] = true; len(seen) == objects/2 {
+			seen[name] = true
+			if len(seen) == objects/2 {
 				c.members[leader].Kill()
 			}
 			return len(seen) < objects

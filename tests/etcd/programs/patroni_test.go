@@ -107,8 +107,14 @@ func TestPatroniWithUser(t *testing.T) {
 	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &before))
 	time.Sleep(ttl + 5*time.Second) // the lock expires in this time unless Patroni renews its lease
 	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &after))
-	if len(before.Kvs) != 1 || before.Kvs[0].Lease == 0 || !slices.Equal(after.Kvs, before.Kvs) || p.primary(1) != 0 {
+	if len(before.Kvs) != 1 || before.Kvs[0].Lease == 0 {
+		t.Errorf("the primary's lock is %+v, want one key with a lease", before.Kvs)
+	}
+	if !slices.Equal(after.Kvs, before.Kvs) {
 		t.Errorf("the primary has not kept its lock: it was %+v, and is %+v", before.Kvs, after.Kvs)
+	}
+	if got := p.primary(1); got != 0 {
+		t.Errorf("after the lock's TTL, the primary is node %d, want 0", got)
 	}
 }
 

@@ -169,7 +169,7 @@ func (w *workspace) output(cmd *exec.Cmd) string {
 	cmd.Stderr = &errs
 	out, err := cmd.Output()
 	if err != nil {
-		w.Fatalf("%v: %v\n%s", cmd.Args, err, &errs)
+		w.Fatalf("the command %v failed: %v\n%s", cmd.Args, err, &errs)
 	}
 	return string(out)
 }
@@ -228,7 +228,8 @@ func (w *workspace) spawn(cmd *exec.Cmd) *exec.Cmd {
 	harness.Must(w, cmd.Start())
 	w.Cleanup(func() {
 		end(cmd, syscall.SIGTERM)
-		if text, _ := os.ReadFile(log.Name()); w.Failed() {
+		if w.Failed() {
+			text, _ := os.ReadFile(log.Name())
 			w.Logf("the log of %s ends with:\n%s", cmd.Path, text[max(0, len(text)-4000):])
 		}
 	})

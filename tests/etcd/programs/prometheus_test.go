@@ -59,7 +59,8 @@ func TestEtcdAlerts(t *testing.T) {
 	}
 
 	for i := 0; !errors.Is(err, rpctypes.ErrNoSpace); i++ {
-		if harness.Must(t, err); i == 1000 {
+		harness.Must(t, err)
+		if i == 1000 {
 			t.Fatal("the quota does not limit writes")
 		}
 		_, err = c.Put(t.Context(), fmt.Sprint("large", i), strings.Repeat("x", 32<<10))

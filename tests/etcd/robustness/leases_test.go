@@ -83,8 +83,11 @@ func (c *cluster) checkVersions(addr string) {
 			c.t.Fatalf("%s: the watch has ended before version %d: %v", addr, version, message.Err())
 		}
 		for _, e := range message.Events {
-			if !isVersion(e.Kv, version) || version > 1 && !isVersion(e.PrevKv, version-1) {
+			if !isVersion(e.Kv, version) {
 				c.t.Fatalf("%s: the watch returned a wrong event for version %d", addr, version)
+			}
+			if version > 1 && !isVersion(e.PrevKv, version-1) {
+				c.t.Fatalf("%s: the watch returned a wrong previous value for version %d", addr, version)
 			}
 			r, err := member.Get(ctx, versionedKey, clientv3.WithRev(version+1), clientv3.WithSerializable())
 			if err != nil || len(r.Kvs) != 1 || !isVersion(r.Kvs[0], version) {

@@ -105,7 +105,7 @@ func (c *cluster) run(program string, args ...string) string {
 	c.Helper()
 	out, err := exec.Command(program, args...).CombinedOutput()
 	if err != nil {
-		c.Fatalf("%s %q: %v\n%s", program, args, err, out)
+		c.Fatalf("the command %s %q failed: %v\n%s", program, args, err, out)
 	}
 	return string(out)
 }
