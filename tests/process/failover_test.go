@@ -310,3 +310,58 @@ func TestProcessForbiddenIsNotRemoved(t *testing.T) {
 	}
 	s.Procs[1].Put("my-key", "here")
 }
+
+// If the leader's process dies, the others do not wait for their election timeout, which is at least 2.9 s here.
+func TestProcessFastFailover(t *testing.T) {
+	t.Parallel()
+	for _, secure := range []bool{false, true} {
+		t.Run(fmt.Sprint("TLS=", secure), func(t *testing.T) {
+			t.Parallel()
+			s := harness.NewCluster(t, 3, "--election-ticks", "30")
+			if secure {
+				token := s.RootToken(s.NewSecret())
+				s.SetClient(harness.WithToken(s.HTTP, token))
+			}
+			s.Start(1, 2, 3)
+			harness.TryFiveTimes(t, "replace a killed leader early", func() bool {
+				leader := s.Leader()
+				l := s.Load(s.Others(leader)...)
+				l.WaitForWrites(100)
+				at := time.Now()
+				s.Kill(leader)
+				l.WaitForWrites(100)
+				l.Stop()
+				gap := l.LongestGap(at)
+				t.Logf("writes paused for %v", gap.Round(time.Millisecond))
+				s.Start(leader)
+				l.Verify()
+				return gap < 2*time.Second
+			})
+		})
+	}
+}
+
+// While a member is down, a healthy one is removed only with --force, even if the quorum would allow it.
+func TestProcessRemoveWhileMemberIsDown(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 5)
+	leader := s.Leader()
+	others := s.Others(leader)
+	asked, healthy := others[0], others[1]
+	c := commandLine{s, []string{"PONTOON_ENDPOINTS=" + s.ClientURL(asked)}}
+	named := func(id int) string { return fmt.Sprintf("member %d (%s)", id, s.Peer(id)) }
+	remove := func(id int, flags ...string) {
+		t.Helper()
+		p := c.begin(append([]string{"members", "remove", s.Peer(id)}, flags...)...)
+		if code := p.Wait(); code != 0 || p.Stdout() != "removed "+named(id)+"\n" {
+			t.Fatalf("remove member %d: exit code %d, %q, %s", id, code, p.Stdout(), p.Stderr())
+		}
+	}
+
+	s.Kill(leader)
+	c.begin("members", "remove", fmt.Sprint(healthy)).WantFailure(1, "is down: "+named(leader))
+	remove(healthy, "--force")
+	s.Procs[healthy].WantExit(0)
+	remove(leader)
+	remove(others[2])
+}

@@ -5,10 +5,14 @@ package process
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
+	"pontoon/internal/base/secret"
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
@@ -188,4 +192,78 @@ func TestReplace(t *testing.T) {
 	s.Start(1, 2, 3)
 	s.Procs[2].Get("my-key", "hello")
 	waitForVoters(s, 1, 1, 3, 5)
+}
+
+// A member that has moved to another address still knows it after a restart of the whole cluster, when it cannot ask
+// the others.
+func TestProcessMove(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 3)
+	s.Procs[1].Put("my-key", "hello")
+	for id := 1; id <= 3; id++ {
+		moved := s.Peer(id + 3)
+		at := s.Procs[s.Others(id)[0]]
+		s.Procs[id].Stop()
+		at.WaitForStatus(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/v1/members/%d", id), fmt.Sprintf(`{"peer_url":%q}`, moved))
+		s.Members[id-1].PeerURL = moved
+		s.Start(id)
+		s.Procs[id].Get("my-key", "hello")
+	}
+	s.KillAll()
+	s.Start(1, 2, 3)
+	s.Procs[2].Get("my-key", "hello")
+}
+
+// The first member of a cluster that has grown lists only itself. When it has lost its directory, it does not create a
+// second cluster while the others are calling it, and it can rejoin. If they call too late, its log says what to do.
+func TestFirstMemberLosesDirectory(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []string{"plain", "host certificates"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			s := harness.NewCluster(t, 1)
+			// The certificates of the other members are not valid for this host.
+			s.Members[0].PeerURL = strings.Replace(s.Peer(1), "127.0.0.1", "localhost", 1)
+			own := []string{"--cluster", s.Peer(1)}
+			if mode != "plain" {
+				company, err := secret.New().CA()
+				harness.Must(t, err)
+				certificate := func(hosts ...string) []string {
+					pair, err := company.Issue(&url.URL{Scheme: "spiffe", Host: "company"}, hosts, time.Now())
+					harness.Must(t, err)
+					file := harness.WriteFile(t, s.Dir, fmt.Sprint(hosts[0], ".pem"), string(pair))
+					return []string{"--cert", file, "--key", file}
+				}
+				authority := harness.WriteFile(t, s.Dir, "ca.pem", string(company.PEM()))
+				s.Flags = append(certificate("127.0.0.1"), "--ca", authority)
+				own = append(own, certificate("localhost", "127.0.0.1")...)
+				s.SetClient(clientOf(t, company, "pontoon://pontoon/token/root"))
+			}
+			first := func(flags ...string) *harness.Process { return s.Spawn(1, append(flags, own...)...) }
+			first().WaitReady()
+			s.Procs[1].Put("my-key", "hello")
+			for range 2 {
+				s.Join(1)
+				waitForVoters(s, s.Listed, []uint64{1, 2, 3}[:s.Listed]...)
+			}
+
+			s.KillAll()
+			s.DeleteData(1)
+			first().WaitReady()
+			s.Start(2, 3)
+			s.Procs[1].WaitForLog("expect this member at its URL")
+
+			s.Kill(1)
+			s.DeleteData(1)
+			first().WantFailure(1, "is empty")
+
+			// The disk reserve keeps the member from storing its first snapshot.
+			first("--replace", "--disk-reserve", "1000000GiB").WaitForLog("serves clients")
+			for range 2 {
+				s.Kill(1)
+				first("--replace").WaitForStatus(http.StatusOK, http.MethodGet, "/my-key", "")
+				waitForVoters(s, 1, 2, 3, 4)
+			}
+		})
+	}
 }

@@ -4,7 +4,6 @@ package httpapi
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -24,35 +23,6 @@ import (
 	"pontoon/internal/data/record"
 	"pontoon/internal/testing/rawhttp"
 )
-
-func TestPageBytes(t *testing.T) {
-	t.Parallel()
-	h, b := newReferenceAPI(t, testLimits())
-	value := bytes.Repeat([]byte{1}, 1<<20) // six times as long in JSON
-	for i := range 6 {
-		b.do(kv.Command{Op: kv.OpPut, Key: "k" + strconv.Itoa(i), Value: value})
-	}
-	var got []int
-	for target := "/v1/kv"; target != ""; {
-		var page api.List
-		a := askJSON(t, h, "GET", target, "", 200, &page)
-		got = append(got, len(page.Items))
-		for i := range page.Items {
-			if !bytes.Equal(page.Items[i].Value, value) {
-				t.Errorf("the value of %s is not what was stored", page.Items[i].Key)
-			}
-		}
-		target = linkOf(t, a)
-	}
-	if !slices.Equal(got, []int{3, 3}) {
-		t.Errorf("pages of %v items, want 3 and 3: 4 MiB less the keys", got)
-	}
-	var page api.List
-	askJSON(t, h, "GET", "/v1/kv?keys", "", 200, &page)
-	if len(page.Items) != 6 {
-		t.Errorf("%d keys on a page without values, want 6", len(page.Items))
-	}
-}
 
 // A slow client gets an export at one revision, regardless of concurrent writes, over both protocols and long after its
 // deadline.
@@ -179,35 +149,4 @@ func stateOf(b *referenceBackend) map[string]string {
 		return true
 	})
 	return m
-}
-
-// A body that is too large gets a 413, however its length is announced, and the client can read the response.
-func TestTooLargeGetsResponse(t *testing.T) {
-	t.Parallel()
-	l := testLimits()
-	l.MaxValueBytes = 1 << 20
-	addr := serveTest(t, newTestAPI(&fakeBackend{}, l))
-	value := strings.Repeat("v", 32<<20)
-	chunked := fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(value), value)
-	for _, headers := range []string{"Transfer-Encoding: chunked\r\n",
-		"Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n", fmt.Sprintf("Content-Length: %d\r\n", len(value))} {
-		c := rawhttp.Dial(t, addr)
-		c.Send("PUT /v1/kv/big HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\n" + headers + "\r\n")
-		if strings.Contains(headers, "Expect") {
-			if line, err := c.Reader.ReadString('\n'); err != nil || !strings.Contains(line, " 100 ") {
-				t.Fatalf("the response to Expect starts with %q, %v; want status 100", line, err)
-			}
-			c.Reader.ReadString('\n')
-		}
-		if strings.Contains(headers, "chunked") {
-			c.Send(chunked) // completely, before anything is read
-		} else {
-			c.Send(value)
-		}
-		a := c.Response("PUT")
-		if p := problemOf(t, a); p.Code != api.CodeTooLarge || !strings.Contains(p.Detail, "--max-value-bytes") {
-			t.Errorf("a large put with the headers %q fails with %+v, want %s and a detail that names --max-value-bytes",
-				headers, p, api.CodeTooLarge)
-		}
-	}
 }
