@@ -469,7 +469,7 @@ func TestLeadersDiskHangs(t *testing.T) {
 		c.wait("member 3 to be unavailable", func() bool { _, err := n.store.Unavailable(); return err == errs.DiskHangs })
 		n.wantAlive()
 		st := n.store.Status(c.ctx())
-		if !strings.Contains(st.Problems[0], "the disk is slow") {
+		if len(st.Problems) == 0 || !strings.Contains(st.Problems[0], "the disk is slow") {
 			t.Errorf("member 3 has the problems %q, want a slow disk first", st.Problems)
 		}
 		if st.SyncSeconds < 3 {

@@ -144,7 +144,7 @@ func TestBootstrapInAnyOrder(t *testing.T) {
 				for i := range 3 {
 					for j := range 3 {
 						repeated := what > 0 && j > 0 // only a query involves member j
-						tooManyLosses := what == 2 && s.w.lost == effort.Pick(2, 2)
+						tooManyLosses := what == 2 && s.w.lost == 2
 						if repeated || tooManyLosses {
 							continue
 						}

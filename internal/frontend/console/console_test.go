@@ -1,6 +1,7 @@
 package console
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -28,14 +29,21 @@ func TestHandler(t *testing.T) {
 		r.Header.Set("Accept", row.accept)
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
-		if w.Code != row.status || w.Header().Get("Content-Type") != row.kind ||
-			!strings.Contains(w.Body.String(), row.part) {
-			t.Errorf("GET %s, Accept %q: %d %q %.80q", row.path, row.accept, w.Code, w.Header(), w.Body)
+		name := fmt.Sprintf("GET %s with Accept %q", row.path, row.accept)
+		if w.Code != row.status {
+			t.Errorf("%s returns status %d, want %d", name, w.Code, row.status)
+		}
+		if got := w.Header().Get("Content-Type"); got != row.kind {
+			t.Errorf("%s returns the content type %q, want %q", name, got, row.kind)
+		}
+		if !strings.Contains(w.Body.String(), row.part) {
+			t.Errorf("%s returns the body %.80q, want it to contain %q", name, w.Body, row.part)
 		}
 		csp := w.Header().Get("Content-Security-Policy")
 		if !strings.HasPrefix(csp, "default-src 'self';") || strings.Contains(csp, "unsafe") ||
 			!strings.Contains(csp, "frame-ancestors 'none'") {
-			t.Errorf("GET %s: the policy is %q", row.path, csp)
+			t.Errorf("%s returns the policy %q, want default-src 'self' first, frame-ancestors 'none' and nothing unsafe",
+				name, csp)
 		}
 	}
 }

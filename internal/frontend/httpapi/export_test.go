@@ -100,10 +100,13 @@ func TestExportErrors(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	fill(b, "a")
 	for query, detail := range map[string]string{
-		"limit=5": "limit cannot be combined with Accept: application/x-ndjson",
-		"after=x": "after cannot be combined with Accept", "count": "count cannot be combined with Accept",
-		"delimiter=/": "delimiter cannot be combined with Accept", "reverse": "reverse cannot be combined with Accept",
-		"revision=9": "", "x=1": `unknown query option "x"`,
+		"limit=5":     "limit cannot be combined with Accept: application/x-ndjson",
+		"after=x":     "after cannot be combined with Accept",
+		"count":       "count cannot be combined with Accept",
+		"delimiter=/": "delimiter cannot be combined with Accept",
+		"reverse":     "reverse cannot be combined with Accept",
+		"revision=9":  "revision 9, the store is at 1",
+		"x=1":         `unknown query option "x"`,
 	} {
 		for _, method := range []string{"GET", "HEAD"} {
 			a := ask(t, h, method, "/v1/kv?"+query, "", acceptNDJSON)

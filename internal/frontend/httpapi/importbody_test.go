@@ -86,7 +86,7 @@ func TestImportPace(t *testing.T) {
 		{"", "\n", 9 * time.Second, 400, importProgress, "received only 4 bytes in 30s; the minimum is 65536"},
 		{"", strings.Repeat(line, 30), 15 * time.Second, 400, bodyIdleTimeout, "received nothing for 10s"},
 		{"", strings.Repeat(line, 10), 9 * time.Second, 400, importProgress, "bytes in 30s; the minimum is 65536"},
-		{"", strings.Repeat(line, 30), 9 * time.Second, 200, 40 * 9 * time.Second, ""},
+		{"", strings.Repeat(line, 30), 9 * time.Second, 200, 39 * 9 * time.Second, `"put":1200`}, // 39 pauses between 40 pieces
 		{"?timeout=1m", strings.Repeat(line, 30), 9 * time.Second, 400, time.Minute, "the timeout has expired"},
 		{"?timeout=3s", line, time.Second, 400, 3 * time.Second, "the timeout has expired"},
 	} {
@@ -115,8 +115,8 @@ func TestImportPace(t *testing.T) {
 			if a.Status != row.status || !strings.Contains(a.Body, row.detail) {
 				t.Errorf("%s returns %d %s, want %d with %q", name, a.Status, a.Body, row.status, row.detail)
 			}
-			if took < row.took-row.every || took > row.took+drainTime {
-				t.Errorf("%s took %v, want between %v and %v", name, took, row.took-row.every, row.took+drainTime)
+			if took < row.took || took > row.took+drainTime {
+				t.Errorf("%s took %v, want between %v and %v", name, took, row.took, row.took+drainTime)
 			}
 			if n := h.imports(); n != 0 {
 				t.Errorf("%d imports are in progress", n)

@@ -185,7 +185,7 @@ func TestListErrors(t *testing.T) {
 		{"delimiter=" + strings.Repeat("/", 65), "must be 1 to 64 bytes", 400, api.CodeBadRequest},
 		{"prefix=" + strings.Repeat("k", 4097), "at most 4096 bytes", 400, api.CodeBadRequest},
 		{"revision=0", "whole number from 1", 400, api.CodeBadRequest},
-		{"revision=5", "", 400, api.CodeFutureRevision},
+		{"revision=5", "revision 5, the store is at 4", 400, api.CodeFutureRevision},
 		{"after=", "the value of `next`", 400, api.CodeBadRequest},
 		{"after=x", "option after: invalid cursor", 400, api.CodeBadRequest},
 		{"after=" + next[1:], "option after: invalid cursor", 400, api.CodeBadRequest},
@@ -196,7 +196,7 @@ func TestListErrors(t *testing.T) {
 		{"after=" + next + "&delimiter=/", "option after: the cursor is from another query", 400, api.CodeBadRequest},
 		{"after=" + next + "&revision=3", "a cursor of revision 4 and another revision", 400, api.CodeBadRequest},
 		{"after=" + next + "&min_revision=5", "a cursor of revision 4 and a later min_revision", 400, api.CodeBadRequest},
-		{"after=" + future, "", 400, api.CodeFutureRevision},
+		{"after=" + future, "revision 99, the store is at 4", 400, api.CodeFutureRevision},
 	} {
 		a := askJSON(t, h, "GET", "/v1/kv?"+row.query, "", row.status, nil)
 		p := problemOf(t, a)
