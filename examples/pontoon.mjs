@@ -9,216 +9,219 @@
 //
 // Copy the parts that you need. PONTOON_ENDPOINTS has the client ports of the members. If they use TLS, set
 // PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
-import { spawn, spawnSync } from "node:child_process"
-import { randomUUID } from "node:crypto"
-import { existsSync, readFileSync, realpathSync } from "node:fs"
-import http from "node:http"
-import https from "node:https"
-import { constants, hostname } from "node:os"
-import { setTimeout as sleep } from "node:timers/promises"
-import { fileURLToPath } from "node:url"
+import {spawn, spawnSync} from 'node:child_process';
+import {randomUUID} from 'node:crypto';
+import {existsSync, readFileSync, realpathSync} from 'node:fs';
+import http from 'node:http';
+import https from 'node:https';
+import {constants, hostname} from 'node:os';
+import {setTimeout as sleep} from 'node:timers/promises';
+import {fileURLToPath} from 'node:url';
 
-const { PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN } = process.env
-const ca = PONTOON_CA && readFileSync(PONTOON_CA)
-const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")
-  .map(member => member.replace(/\/$/, ""))
-  .map(member => member.includes("://") ? member : `http${ca ? "s" : ""}://${member}`)
-const TTL = 10_000 // milliseconds until a lock or a registration expires if its process dies
-const HELD = 0.9 * TTL // how long a lock is safe to use after a request; the cluster's clock may be slightly faster
-const RETRY_STATUSES = [429, 500, 502, 503, 504]
+const {PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN} = process.env;
+const ca = PONTOON_CA && readFileSync(PONTOON_CA);
+const members = (PONTOON_ENDPOINTS || '127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380')
+  .split(',')
+  .map(member => member.replace(/\/$/, ''))
+  .map(member => (member.includes('://') ? member : `http${ca ? 's' : ''}://${member}`));
+const TTL = 10_000; // milliseconds until a lock or a registration expires if its process dies
+const HELD = 0.9 * TTL; // how long a lock is safe to use after a request; the cluster's clock may be slightly faster
+const RETRY_STATUSES = [429, 500, 502, 503, 504];
 
-const agentOptions = { ca, keepAlive: true, autoSelectFamily: true } // autoSelectFamily tries all addresses of a name
-const httpAgent = new http.Agent(agentOptions)
-const httpsAgent = new https.Agent(agentOptions)
+const agentOptions = {ca, keepAlive: true, autoSelectFamily: true}; // autoSelectFamily tries all addresses of a name
+const httpAgent = new http.Agent(agentOptions);
+const httpsAgent = new https.Agent(agentOptions);
 
 // closeIdleConnections makes the next request use a new connection, which a load balancer can send to another member.
 function closeIdleConnections(agent) {
-  for (const socket of Object.values(agent.freeSockets).flat()) socket.destroy()
+  for (const socket of Object.values(agent.freeSockets).flat()) socket.destroy();
 }
 
 // backOff pauses for longer after each pass over the members, to avoid a flood of connections in an outage.
 function backOff(failures) {
-  const rounds = Math.floor(failures / members.length)
-  return sleep(Math.min(100 + 300 * rounds, 1000) * (0.5 + Math.random() / 2))
+  const rounds = Math.floor(failures / members.length);
+  return sleep(Math.min(100 + 300 * rounds, 1000) * (0.5 + Math.random() / 2));
 }
 
 // send sends a request to the first member, and returns the response. If the member fails, send moves it to the end of
 // the list. The timeout applies to each pause. (fetch has no such timeout, and no option for the CA certificate.)
-async function send(method, path, { headers, body, signal, timeout = 2000 } = {}) {
-  const member = members[0]
-  const agent = member.startsWith("https:") ? httpsAgent : httpAgent
-  if (PONTOON_TOKEN) headers = { ...headers, Authorization: `Bearer ${PONTOON_TOKEN}` }
+async function send(method, path, {headers, body, signal, timeout = 2000} = {}) {
+  const member = members[0];
+  const agent = member.startsWith('https:') ? httpsAgent : httpAgent;
+  if (PONTOON_TOKEN) headers = {...headers, Authorization: `Bearer ${PONTOON_TOKEN}`};
   try {
     return await new Promise((resolve, reject) => {
-      const protocol = member.startsWith("https:") ? https : http
-      const request = protocol.request(member + path, { method, headers, agent, signal, timeout })
-      request.on("timeout", () => request.destroy(new Error("no response")))
-      request.on("error", reject)
-      request.on("response", response => {
-        if (!RETRY_STATUSES.includes(response.statusCode)) return resolve(response)
-        request.destroy(new Error(`HTTP ${response.statusCode}`))
-      })
-      request.end(body)
-    })
+      const protocol = member.startsWith('https:') ? https : http;
+      const request = protocol.request(member + path, {method, headers, agent, signal, timeout});
+      request.on('timeout', () => request.destroy(new Error('no response')));
+      request.on('error', reject);
+      request.on('response', response => {
+        if (!RETRY_STATUSES.includes(response.statusCode)) return resolve(response);
+        request.destroy(new Error(`HTTP ${response.statusCode}`));
+      });
+      request.end(body);
+    });
   } catch (error) {
-    if (member === members[0]) members.push(members.shift())
-    closeIdleConnections(agent)
-    throw new Error(`${method} ${member}${path}: ${error.message}`)
+    if (member === members[0]) members.push(members.shift());
+    closeIdleConnections(agent);
+    throw new Error(`${method} ${member}${path}: ${error.message}`);
   }
 }
 
-const read = async response => Buffer.concat(await response.toArray())
+const read = async response => Buffer.concat(await response.toArray());
 
 class Rejected extends Error {
   constructor(message, status) {
-    super(String(message).trim())
-    this.status = status
+    super(String(message).trim());
+    this.status = status;
   }
 }
 
 // call retries a request until a member responds. A write takes effect only once, because all attempts have the same
 // Idempotency-Key.
-async function call(method, path, { accept = [], headers, ...options } = {}) {
-  const safeToRepeat = method === "GET" || path.startsWith("/v1/leases/")
-  if (!safeToRepeat) headers = { ...headers, "Idempotency-Key": randomUUID() }
-  const start = performance.now()
+async function call(method, path, {accept = [], headers, ...options} = {}) {
+  const safeToRepeat = method === 'GET' || path.startsWith('/v1/leases/');
+  if (!safeToRepeat) headers = {...headers, 'Idempotency-Key': randomUUID()};
+  const start = performance.now();
   for (let failures = 0; ; await backOff(failures++)) {
     try {
-      const response = await send(method, path, { headers, ...options })
-      const body = await read(response), status = response.statusCode
-      if (status >= 300 && !accept.includes(status)) throw new Rejected(`${method} ${path}: ${body}`, status)
-      return { status, headers: response.headers, body }
+      const response = await send(method, path, {headers, ...options});
+      const body = await read(response),
+        status = response.statusCode;
+      if (status >= 300 && !accept.includes(status)) throw new Rejected(`${method} ${path}: ${body}`, status);
+      return {status, headers: response.headers, body};
     } catch (error) {
-      if (error instanceof Rejected || options.signal?.aborted || performance.now() - start > TTL) throw error
+      if (error instanceof Rejected || options.signal?.aborted || performance.now() - start > TTL) throw error;
     }
   }
 }
 
-const pathOf = key => "/v1/kv/" + encodeURIComponent(key)
+const pathOf = key => '/v1/kv/' + encodeURIComponent(key);
 
 // get returns the value of a key, or undefined if the key does not exist.
 export async function get(key) {
-  const { status, body } = await call("GET", pathOf(key), { accept: [404] })
-  return status === 200 ? body : undefined
+  const {status, body} = await call('GET', pathOf(key), {accept: [404]});
+  return status === 200 ? body : undefined;
 }
 
 // put sets a key to a string or a Buffer.
 export async function put(key, value) {
-  await call("PUT", pathOf(key), { body: value })
+  await call('PUT', pathOf(key), {body: value});
 }
 
 // del deletes a key, if it exists.
 export async function del(key) {
-  await call("DELETE", pathOf(key))
+  await call('DELETE', pathOf(key));
 }
 
 // update replaces a value with change(value), without losing concurrent updates. A missing key counts as empty.
 export async function update(key, change) {
   for (;;) {
-    const old = await call("GET", pathOf(key), { accept: [404] })
-    const exists = old.status === 200
-    const headers = exists ? { "If-Match": old.headers.etag } : { "If-None-Match": "*" }
-    const body = await change(exists ? old.body : Buffer.alloc(0))
-    const { status } = await call("PUT", pathOf(key), { headers, body, accept: [412] })
-    if (status !== 412) return
+    const old = await call('GET', pathOf(key), {accept: [404]});
+    const exists = old.status === 200;
+    const headers = exists ? {'If-Match': old.headers.etag} : {'If-None-Match': '*'};
+    const body = await change(exists ? old.body : Buffer.alloc(0));
+    const {status} = await call('PUT', pathOf(key), {headers, body, accept: [412]});
+    if (status !== 412) return;
   }
 }
 
 async function* linesOf(response) {
-  let rest = ""
-  for await (const text of response.setEncoding("utf8")) {
-    const lines = (rest + text).split("\n")
-    rest = lines.pop()
-    yield* lines
+  let rest = '';
+  for await (const text of response.setEncoding('utf8')) {
+    const lines = (rest + text).split('\n');
+    rest = lines.pop();
+    yield* lines;
   }
 }
 
 // watch yields the keys with the prefix, in messages that have "initial" set, and then each change. After a long
 // interruption, it starts over with all keys.
 export async function* watch(prefix) {
-  const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`
-  let attempts = 0 // attempts since a member last responded
-  for (let last; ; await backOff(attempts)) { // last is the revision after which to resume
-    if (attempts === members.length) console.error("could not reach any member; retrying")
-    attempts++
-    const member = members[0]
+  const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`;
+  let attempts = 0; // attempts since a member last responded
+  for (let last; ; await backOff(attempts)) {
+    // last is the revision after which to resume
+    if (attempts === members.length) console.error('could not reach any member; retrying');
+    attempts++;
+    const member = members[0];
     try {
-      const response = await send("GET", path, { headers: last && { "Last-Event-ID": last }, timeout: 6000 })
-      attempts = 0
+      const response = await send('GET', path, {headers: last && {'Last-Event-ID': last}, timeout: 6000});
+      attempts = 0;
       if (response.statusCode !== 200) {
-        const reason = await read(response)
-        if (!last) throw new Rejected(reason)
-        last = undefined // it is too late to resume
-        continue
+        const reason = await read(response);
+        if (!last) throw new Rejected(reason);
+        last = undefined; // it is too late to resume
+        continue;
       }
       for await (const line of linesOf(response)) {
-        const change = JSON.parse(line)
-        if (change.compacted) last = undefined
-        else if (!change.more) last = change.revision // a long initial list is split
-        if (change.events || change.initial) yield change
+        const change = JSON.parse(line);
+        if (change.compacted) last = undefined;
+        else if (!change.more) last = change.revision; // a long initial list is split
+        if (change.events || change.initial) yield change;
       }
     } catch (error) {
-      if (error instanceof Rejected) throw error
+      if (error instanceof Rejected) throw error;
     }
-    if (member === members[0]) members.push(members.shift()) // it ended the watch or is not responding
+    if (member === members[0]) members.push(members.shift()); // it ended the watch or is not responding
   }
 }
 
 // register keeps a key in the store while work runs, so that others can find this process. work starts at once and is
 // never interrupted. Problems are reported on standard error.
 export async function register(key, text, work) {
-  const stop = new AbortController()
-  const requests = new AbortController()
-  const ended = keepRegistered(key, Buffer.from(text), stop.signal, requests.signal)
+  const stop = new AbortController();
+  const requests = new AbortController();
+  const ended = keepRegistered(key, Buffer.from(text), stop.signal, requests.signal);
   try {
-    return await work()
+    return await work();
   } finally {
-    stop.abort()
-    const timer = setTimeout(() => requests.abort(), 2000) // if the key cannot be deleted by then, it expires
-    await ended
-    clearTimeout(timer)
+    stop.abort();
+    const timer = setTimeout(() => requests.abort(), 2000); // if the key cannot be deleted by then, it expires
+    await ended;
+    clearTimeout(timer);
   }
 }
 
 // keepRegistered renews a registration until stop is aborted, and then deletes the key. It returns early after a
 // permanent error. signal aborts its requests.
 async function keepRegistered(key, value, stop, signal) {
-  const pause = ms => sleep(ms, undefined, { signal: stop }).catch(() => {})
-  let lease
-  let nextWarning = 0
+  const pause = ms => sleep(ms, undefined, {signal: stop}).catch(() => {});
+  let lease;
+  let nextWarning = 0;
   while (!stop.aborted) {
     try {
-      lease = await renewRegistration(key, value, lease, signal)
-      await pause(TTL / 3)
+      lease = await renewRegistration(key, value, lease, signal);
+      await pause(TTL / 3);
     } catch (error) {
-      if (stop.aborted) break
-      if (!isTemporary(error)) return console.error(`stopped registering ${key}: ${error.message}`)
+      if (stop.aborted) break;
+      if (!isTemporary(error)) return console.error(`stopped registering ${key}: ${error.message}`);
       if (performance.now() >= nextWarning) {
-        console.error(`could not register ${key}; retrying: ${error.message}`)
-        nextWarning = performance.now() + 60_000
+        console.error(`could not register ${key}; retrying: ${error.message}`);
+        nextWarning = performance.now() + 60_000;
       }
-      await pause(1000)
+      await pause(1000);
     }
   }
-  if (lease) await call("DELETE", lease, { signal }).catch(() => {})
+  if (lease) await call('DELETE', lease, {signal}).catch(() => {});
 }
 
 // isTemporary reports whether the cause of an error is an outage, a conflict or a full store.
-const isTemporary = error => !(error instanceof Rejected) || [409, 412, 507].includes(error.status)
+const isTemporary = error => !(error instanceof Rejected) || [409, 412, 507].includes(error.status);
 
 // renewRegistration renews a lease, or writes the key if there is no lease. It returns the path of the key's lease.
 async function renewRegistration(key, value, lease, signal) {
-  let headers
+  let headers;
   if (lease) {
-    const renewal = await call("PUT", lease, { accept: [404], signal })
-    if (renewal.status === 200) return lease
-    const current = await call("GET", pathOf(key), { accept: [404], signal })
-    const exists = current.status === 200
-    if (exists && !current.body.equals(value)) throw new Rejected("another client has overwritten the key")
-    headers = exists ? { "If-Match": current.headers.etag } : { "If-None-Match": "*" }
+    const renewal = await call('PUT', lease, {accept: [404], signal});
+    if (renewal.status === 200) return lease;
+    const current = await call('GET', pathOf(key), {accept: [404], signal});
+    const exists = current.status === 200;
+    if (exists && !current.body.equals(value)) throw new Rejected('another client has overwritten the key');
+    headers = exists ? {'If-Match': current.headers.etag} : {'If-None-Match': '*'};
   }
-  const written = await call("PUT", `${pathOf(key)}?ttl=${TTL}ms`, { headers, body: value, signal })
-  return "/v1/leases/" + written.headers["kv-lease"]
+  const written = await call('PUT', `${pathOf(key)}?ttl=${TTL}ms`, {headers, body: value, signal});
+  return '/v1/leases/' + written.headers['kv-lease'];
 }
 
 // lock waits for a lock, and holds it while work runs. work(fence, lost) must stop when the signal lost is aborted,
@@ -227,102 +230,122 @@ async function renewRegistration(key, value, lease, signal) {
 // The fencing token increases with each holder. Writes to other systems should contain it, so that they can reject
 // previous holders. For writes to Pontoon, use a transaction with the condition { key: name, create_revision: fence }.
 export async function lock(name, work) {
-  const { response, sent } = await acquire(name)
-  let deadline = sent + HELD
-  let timer
-  const lease = "/v1/leases/" + response.headers["kv-lease"], lost = new AbortController()
+  const {response, sent} = await acquire(name);
+  let deadline = sent + HELD;
+  let timer;
+  const lease = '/v1/leases/' + response.headers['kv-lease'],
+    lost = new AbortController();
   const renew = async () => {
-    const now = performance.now()
-    if (now >= deadline) return lost.abort(new Error(`lost the lock ${name}`))
-    const timeout = Math.min(2000, Math.ceil(deadline - now))
-    const status = await send("PUT", lease, { timeout }).then(r => r.resume().statusCode, () => 0)
-    if (status) deadline = status === 200 ? now + HELD : 0
-    const left = Math.max(0, deadline - performance.now())
-    timer = setTimeout(renew, status === 200 ? TTL / 3 : Math.min(300, left))
-  }
-  timer = setTimeout(renew, Math.max(0, sent + TTL / 3 - performance.now())) // retries may have used up this time
+    const now = performance.now();
+    if (now >= deadline) return lost.abort(new Error(`lost the lock ${name}`));
+    const timeout = Math.min(2000, Math.ceil(deadline - now));
+    const status = await send('PUT', lease, {timeout}).then(
+      r => r.resume().statusCode,
+      () => 0,
+    );
+    if (status) deadline = status === 200 ? now + HELD : 0;
+    const left = Math.max(0, deadline - performance.now());
+    timer = setTimeout(renew, status === 200 ? TTL / 3 : Math.min(300, left));
+  };
+  timer = setTimeout(renew, Math.max(0, sent + TTL / 3 - performance.now())); // retries may have used up this time
   try {
-    return await work(Number(response.headers.etag.replaceAll('"', "")), lost.signal)
+    return await work(Number(response.headers.etag.replaceAll('"', '')), lost.signal);
   } finally {
-    clearTimeout(timer)
-    await call("DELETE", lease, { accept: [404] }).catch(() => {}) // the lease then ends after its TTL
+    clearTimeout(timer);
+    await call('DELETE', lease, {accept: [404]}).catch(() => {}); // the lease then ends after its TTL
   }
 }
 
 // acquire waits until it has created the key of a lock, even in an outage. It returns the response, and the time at
 // which the request was first sent.
 async function acquire(name) {
-  const create = { body: hostname(), headers: { "If-None-Match": "*" }, accept: [412] }
-  let warned = false
+  const create = {body: hostname(), headers: {'If-None-Match': '*'}, accept: [412]};
+  let warned = false;
   for (;;) {
-    const sent = performance.now()
-    const response = await call("PUT", `${pathOf(name)}?ttl=${TTL}ms`, create).catch(error => {
-      if (error instanceof Rejected) throw error
-      if (!warned) console.error(`could not acquire the lock ${name}; retrying: ${error.message}`)
-      warned = true
-    })
-    if (!response) continue
-    if (response.status !== 412 && performance.now() < sent + HELD) return { response, sent }
-    try { // wait for a change, for up to 5 seconds
-      const headers = { Prefer: "wait=5", "If-None-Match": response.headers.etag }
-      await read(await send("GET", pathOf(name), { headers, timeout: 8000 }))
+    const sent = performance.now();
+    const response = await call('PUT', `${pathOf(name)}?ttl=${TTL}ms`, create).catch(error => {
+      if (error instanceof Rejected) throw error;
+      if (!warned) console.error(`could not acquire the lock ${name}; retrying: ${error.message}`);
+      warned = true;
+    });
+    if (!response) continue;
+    if (response.status !== 412 && performance.now() < sent + HELD) return {response, sent};
+    try {
+      // wait for a change, for up to 5 seconds
+      const headers = {Prefer: 'wait=5', 'If-None-Match': response.headers.etag};
+      await read(await send('GET', pathOf(name), {headers, timeout: 8000}));
     } catch {
-      await sleep(100)
+      await sleep(100);
     }
   }
 }
 
 // pipe runs a command with the given input, and returns its output.
 function pipe(input, [program, ...args]) {
-  const { status, stdout, error } = spawnSync(program, args, { input, stdio: ["pipe", "pipe", "inherit"], maxBuffer: Infinity })
-  if (status !== 0) throw error ?? new Error(`${program} failed`)
-  return stdout
+  const {status, stdout, error} = spawnSync(program, args, {
+    input,
+    stdio: ['pipe', 'pipe', 'inherit'],
+    maxBuffer: Infinity,
+  });
+  if (status !== 0) throw error ?? new Error(`${program} failed`);
+  return stdout;
 }
 
 // runLocked runs a command while holding a lock, and returns its exit code. It kills the command if the lock is lost.
 function runLocked(name, [program, ...args]) {
-  return lock(name, (fence, lost) => new Promise((resolve, reject) => {
-    const options = { env: { ...process.env, PONTOON_FENCE: fence }, stdio: "inherit", signal: lost, killSignal: "SIGKILL" }
-    // The command must not outlive the lock.
-    for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => child.kill("SIGKILL"))
-    const child = spawn(program, args, options)
-    child.on("error", error => reject(lost.reason ?? error))
-    child.on("exit", (code, signal) => resolve(code ?? 128 + constants.signals[signal])) // as in a shell
-  }))
+  return lock(
+    name,
+    (fence, lost) =>
+      new Promise((resolve, reject) => {
+        const options = {
+          env: {...process.env, PONTOON_FENCE: fence},
+          stdio: 'inherit',
+          signal: lost,
+          killSignal: 'SIGKILL',
+        };
+        // The command must not outlive the lock.
+        for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => child.kill('SIGKILL'));
+        const child = spawn(program, args, options);
+        child.on('error', error => reject(lost.reason ?? error));
+        child.on('exit', (code, signal) => resolve(code ?? 128 + constants.signals[signal])); // as in a shell
+      }),
+  );
 }
 
 async function main(command, ...args) {
-  const [key, ...rest] = args
-  if (command === "get" && args.length === 1) {
-    const value = await get(key)
-    if (!value) throw new Error("key not found")
-    process.stdout.write(value)
-  } else if (command === "put" && args.length === 2) {
-    await put(key, rest[0])
-  } else if (command === "del" && args.length === 1) {
-    await del(key)
-  } else if (command === "update" && args.length >= 2) {
-    await update(key, value => pipe(value, rest))
-  } else if (command === "watch" && args.length === 1) {
-    for await (const change of watch(key)) console.log(JSON.stringify(change))
-  } else if (command === "lock" && args.length >= 2) {
-    process.exitCode = await runLocked(key, rest)
+  const [key, ...rest] = args;
+  if (command === 'get' && args.length === 1) {
+    const value = await get(key);
+    if (!value) throw new Error('key not found');
+    process.stdout.write(value);
+  } else if (command === 'put' && args.length === 2) {
+    await put(key, rest[0]);
+  } else if (command === 'del' && args.length === 1) {
+    await del(key);
+  } else if (command === 'update' && args.length >= 2) {
+    await update(key, value => pipe(value, rest));
+  } else if (command === 'watch' && args.length === 1) {
+    for await (const change of watch(key)) console.log(JSON.stringify(change));
+  } else if (command === 'lock' && args.length >= 2) {
+    process.exitCode = await runLocked(key, rest);
   } else {
-    console.error("usage: pontoon.mjs get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | " +
-      "watch PREFIX | lock NAME COMMAND...")
-    process.exitCode = 2
+    console.error(
+      'usage: pontoon.mjs get KEY | put KEY VALUE | del KEY | update KEY COMMAND... | ' +
+        'watch PREFIX | lock NAME COMMAND...',
+    );
+    process.exitCode = 2;
   }
 }
 
-const script = process.argv[1] ?? ""
-const isImported = !existsSync(script) || realpathSync(script) !== fileURLToPath(import.meta.url)
+const script = process.argv[1] ?? '';
+const isImported = !existsSync(script) || realpathSync(script) !== fileURLToPath(import.meta.url);
 if (!isImported) {
-  process.stdout.on("error", error => {
-    if (error.code !== "EPIPE") throw error
-    process.exit(128 + constants.signals.SIGPIPE) // the reader of the output has exited
-  })
+  process.stdout.on('error', error => {
+    if (error.code !== 'EPIPE') throw error;
+    process.exit(128 + constants.signals.SIGPIPE); // the reader of the output has exited
+  });
   main(...process.argv.slice(2)).catch(error => {
-    console.error(error.message)
-    process.exitCode = 1
-  })
+    console.error(error.message);
+    process.exitCode = 1;
+  });
 }

@@ -3,7 +3,7 @@
 // fake.kill(2) stops a member, or starts it again.
 // fake.put(key, value) and fake.remove(key) change a key. fake.busy(1000) sets the number of writes per second.
 // fake.calls lists the requests.
-'use strict';
+
 (() => {
   const scene = window.scene,
     realFetch = window.fetch.bind(window),

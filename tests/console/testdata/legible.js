@@ -63,7 +63,8 @@
   const problems = [];
   const texts = pieces(document.querySelector('dialog[open]') ?? document.body);
   for (let i = 1; i < texts.length; i++)
-    if (runTogether(texts[i - 1], texts[i])) problems.push(`no gap: "${texts[i - 1].node.data}" "${texts[i].node.data}"`);
+    if (runTogether(texts[i - 1], texts[i]))
+      problems.push(`no gap: "${texts[i - 1].node.data}" "${texts[i].node.data}"`);
   for (const pane of visible('html, main, section, dialog, #list'))
     if (pane.scrollWidth > pane.clientWidth) problems.push(`too wide: ${name(pane)}`);
   for (const element of visible('body *').filter(hasText))

@@ -1,9 +1,12 @@
 // The frame of the page: views, header, notices, keyboard shortcuts, and the loop that updates everything.
 
-import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js';
+import {changesPerSecond, sample} from './charts.js';
+import {drawCluster, drawMark} from './cluster.js';
+import {watchElection} from './election.js';
+import {openHelp} from './help.js';
 import {begin, follow, onListKey, pace, redraw, search, unfollow, valuePane} from './keys.js';
-import {changedShown, closeEditor, create, drawValue, edit, show, showAgain, shown, summary, updateExpiry} from './value.js';
-import {isReadOnly, learnRights} from './rights.js';
+import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js';
+import {interruptLongRead} from './longread.js';
 import {
   addresses,
   learnClients,
@@ -15,13 +18,21 @@ import {
   switchMember,
   verdict,
 } from './members.js';
-import {changesPerSecond, sample} from './charts.js';
-import {watchElection} from './election.js';
-import {drawCluster, drawMark} from './cluster.js';
-import {openHelp} from './help.js';
-import {interruptLongRead} from './longread.js';
 import {updateRecent} from './recent.js';
+import {isReadOnly, learnRights} from './rights.js';
 import {drawTimes} from './times.js';
+import {
+  changedShown,
+  closeEditor,
+  create,
+  drawValue,
+  edit,
+  show,
+  showAgain,
+  shown,
+  summary,
+  updateExpiry,
+} from './value.js';
 
 const isOpen = view => !$(`${view}-view`).hidden;
 

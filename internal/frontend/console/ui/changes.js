@@ -1,10 +1,10 @@
 // Changes of the cluster, backups and tokens. Each dialog explains the effect, and offers no choice that would break the
 // majority.
 
-import {$, call, el, get, home, inWords, plural} from './lib.js';
-import {addresses, isUp, memberName, members, summarise} from './members.js';
 import {ask, copyButton, field} from './dialog.js';
 import {download} from './folder.js';
+import {$, call, el, get, home, inWords, plural} from './lib.js';
+import {addresses, isUp, memberName, members, summarise} from './members.js';
 import {mayWrite, rights, seesAll} from './rights.js';
 
 export function drawChanges() {

@@ -1,11 +1,11 @@
 // The cluster view: its state, the effect of one more failure, and the members with their logs on a common scale.
 
-import {$, duration, el, home, isLongID, number, setText, size} from './lib.js';
-import {addresses, clients, isUp, memberName, members, names, summarise, verdict, views} from './members.js';
+import {drawChanges} from './changes.js';
 import {drawStrips} from './charts.js';
 import {drawElection} from './election.js';
 import {drawHealth} from './health.js';
-import {drawChanges} from './changes.js';
+import {$, duration, el, home, isLongID, number, setText, size} from './lib.js';
+import {addresses, clients, isUp, memberName, members, names, summarise, verdict, views} from './members.js';
 
 const cells = 40; // of a log
 const rows = new Map(); // member ID → its row, which is kept, so that users can click on what it contains

@@ -1,7 +1,7 @@
 // Commands for the undos that the console does not apply itself.
 
-import {address, el, keyOfPath, keyText, toKey} from './lib.js';
 import {copyButton} from './dialog.js';
+import {address, el, keyOfPath, keyText, toKey} from './lib.js';
 
 // describeCommand returns the elements that show a pontoon command for this member. The command starts with words, and
 // continues with the arguments that correspond to request, a query for /v1/undo.

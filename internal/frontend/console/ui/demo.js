@@ -7,15 +7,17 @@ const text = el('p', {role: 'status'}),
   count = el('b'),
   stop = el('button', {className: 'main', onclick: () => act('stop')}, 'Stop the leader'),
   start = el('button', {onclick: () => act('start')});
-document.querySelector('header').after(
-  el(
-    'section',
-    {id: 'demo', ariaLabel: 'Demo'},
-    el('a', {href: '#keys/demo/counter'}, 'Counter', count),
-    text,
-    el('div', {className: 'bar'}, start, stop),
-  ),
-);
+document
+  .querySelector('header')
+  .after(
+    el(
+      'section',
+      {id: 'demo', ariaLabel: 'Demo'},
+      el('a', {href: '#keys/demo/counter'}, 'Counter', count),
+      text,
+      el('div', {className: 'bar'}, start, stop),
+    ),
+  );
 
 // The address on the terminal ends with a secret. It is kept for this tab only, and removed from the address.
 const secret = location.hash.match(/^#cluster\/(\w+)$/)?.[1];

@@ -98,11 +98,7 @@ function ballot(term, votes, {voters, quorum}) {
       {},
       el('span', {}, `Member ${memberName(candidate)}`),
       el('span', {className: 'boxes', role: 'img', ariaLabel}, ...boxes),
-      el(
-        'span',
-        {className: 'quiet'},
-        won ? 'has the majority' : `${given.length} of ${quorum} needed`,
-      ),
+      el('span', {className: 'quiet'}, won ? 'has the majority' : `${given.length} of ${quorum} needed`),
     );
   });
   return el('div', {className: 'ballot'}, el('h3', {}, `Term ${term}`), el('div', {}, ...rows));

@@ -1,7 +1,7 @@
 // What users can do with all keys of a folder: export them, delete them, and undo changes.
 
-import {call, el, keyText, list, plural, query} from './lib.js';
 import {ask} from './dialog.js';
+import {call, el, keyText, list, plural, query} from './lib.js';
 import {mayWrite} from './rights.js';
 import {undoKeys} from './undo.js';
 

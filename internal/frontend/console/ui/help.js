@@ -1,14 +1,17 @@
 // The help: keyboard shortcuts, and a client program for each of several languages, with the addresses of this cluster.
 
-import {$, address, el, example, get, home, keyText, setText} from './lib.js';
 import {copyButton} from './dialog.js';
+import {$, address, el, example, get, home, keyText, setText} from './lib.js';
 import {clients} from './members.js';
 import {exampleKey, rights} from './rights.js';
 
 export async function openHelp() {
   const token = sessionStorage.getItem('token'),
     usesTLS = location.protocol === 'https:';
-  setText($('version'), `Pontoon ${home.status?.version || ''}${token ? `, logged in with the token ${rights.name}` : ''}`);
+  setText(
+    $('version'),
+    `Pontoon ${home.status?.version || ''}${token ? `, logged in with the token ${rights.name}` : ''}`,
+  );
   $('log-out').hidden = !token;
   $('credentials').hidden = !token && !usesTLS;
   setText($('usage'), example(exampleKey()));

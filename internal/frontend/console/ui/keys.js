@@ -1,6 +1,7 @@
 // The tree of keys. For each open folder, the page holds all names in the order of the store, but creates DOM nodes only
 // for visible rows. The text next to a name (a value or a count) is loaded when the row becomes visible.
 
+import {openFolder} from './folder.js';
 import {
   $,
   el,
@@ -21,8 +22,7 @@ import {
   toKey,
   watch,
 } from './lib.js';
-import {openFolder} from './folder.js';
-import {exampleKey, mayRead, scopeOf, scopeText, scopes, seesAll} from './rights.js';
+import {exampleKey, mayRead, scopeOf, scopes, scopeText, seesAll} from './rights.js';
 
 // What the tree needs of value.js: changedShown, showAgain, shown and summary. app.js fills it in, because
 // value.js imports this module.
@@ -140,7 +140,7 @@ async function load(prefix) {
   }
   const ids = [],
     options = {prefix, keys: true, delimiter: '/', limit: 10000};
-  for (let after; ;) {
+  for (let after; ; ) {
     const page = await list({...options, after});
     if (folder !== folders.get(prefix)) return; // the user has closed the folder
     ids.push(...[...page.items.map(keyOf), ...page.prefixes.map(toKey), ...(page.prefixes_b64 || []).map(atob)].sort());
@@ -400,7 +400,10 @@ function drawEmpty() {
   if ($('empty').className === kind) return;
   const texts = {
     locked: [el('h2', {}, scopeText())],
-    none: [el('h2', {}, 'No matching keys'), el('p', {}, 'The search finds keys that contain this text, in all folders.')],
+    none: [
+      el('h2', {}, 'No matching keys'),
+      el('p', {}, 'The search finds keys that contain this text, in all folders.'),
+    ],
     first: [
       el('h1', {}, 'No keys yet'),
       el('p', {}, 'Create the first key in a terminal. It will appear here automatically.'),
@@ -551,7 +554,7 @@ function allNames() {
 
 async function loadNames(names) {
   for (const prefix of scopes)
-    for (let after; !names.cut;) {
+    for (let after; !names.cut; ) {
       const page = await list({prefix, keys: true, limit: 10000, after});
       names.ids.push(...page.items.map(keyOf));
       names.revision = Math.min(names.revision, page.revision);

@@ -1,8 +1,8 @@
 // The text of an undo's plan, and of its result. The wording follows pontoon undo, in internal/cli/undo.go.
 
-import {el, keyOf, keyText, parentsOf, plural, toKey} from './lib.js';
 import {authorOf, changeOf, effectOf, nameOf, periodOf} from './actions.js';
 import {brokenJSON, diff} from './formats.js';
+import {el, keyOf, keyText, parentsOf, plural, toKey} from './lib.js';
 import {localTime} from './times.js';
 
 const shownKeys = 5; // of each group

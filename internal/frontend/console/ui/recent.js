@@ -1,7 +1,7 @@
 // The list of recent changes, with one row for each action. It fills the right pane while no key is selected.
 
-import {$, el, explain, home, keyPath, setText, toKey} from './lib.js';
 import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './actions.js';
+import {$, el, explain, home, keyPath, setText, toKey} from './lib.js';
 import {mayWrite, mayWriteSome} from './rights.js';
 import {localTime} from './times.js';
 import {undoChange} from './undo.js';

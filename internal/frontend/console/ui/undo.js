@@ -3,10 +3,10 @@
 // A request is a URL-encoded query for /v1/undo. The request that undoes an action comes from the member, and is never
 // decoded on its way back, because its keys can be binary.
 
-import {$, el, explain, get, keyPath, keyText, once, parentsOf, query} from './lib.js';
 import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './actions.js';
 import {describeCommand} from './command.js';
 import {ask, field} from './dialog.js';
+import {$, el, explain, get, keyPath, keyText, once, parentsOf, query} from './lib.js';
 import {interruptLongRead, longRead} from './longread.js';
 import {
   changesKeys,

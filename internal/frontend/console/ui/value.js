@@ -1,5 +1,8 @@
 // The right pane: the value and history of the selected key, and the editor.
 
+import {ask, copyButton} from './dialog.js';
+import {asText, bestFormat, brokenJSON, bytesOf, compact, diff, isBinary, isJSON, isPlain} from './formats.js';
+import {folderAtCursor, light, ready, reveal, rewatch} from './keys.js';
 import {
   $,
   address,
@@ -18,9 +21,6 @@ import {
   toKey,
   write,
 } from './lib.js';
-import {ask, copyButton} from './dialog.js';
-import {asText, bestFormat, brokenJSON, bytesOf, compact, diff, isBinary, isJSON, isPlain} from './formats.js';
-import {folderAtCursor, light, ready, reveal, rewatch} from './keys.js';
 import {warning} from './plan.js';
 import {isReadOnly, mayRead, mayWrite, suggestedPrefix} from './rights.js';
 import {now, timeOf} from './times.js';
