@@ -13,17 +13,19 @@ export async function listActions(options, isWanted) {
   return list;
 }
 
-// changeOf returns the revisions of an action or of an undo's result: 17, or 17-42 for a series.
-export function changeOf({first_revision, last_revision}) {
+// revisionsOf returns the revisions of an action or of an undo's result: 17, or 17-42 for a series.
+export function revisionsOf({first_revision, last_revision}) {
   return first_revision === last_revision ? `${first_revision}` : `${first_revision}-${last_revision}`;
 }
 
-const oneLine = text => keyText(toKey(text));
+// escapeControls makes control characters visible, so that a name from another client stays on one line.
+const escapeControls = text => keyText(toKey(text));
 
-export const authorOf = action => (action.expired ? 'lease expiry' : oneLine(action.by || 'unknown'));
+// authorOf returns the author of an action, for display.
+export const authorOf = action => (action.expired ? 'lease expiry' : escapeControls(action.by || 'unknown'));
 
 // nameOf returns the key of an action, or the prefix of its keys, for display.
-export const nameOf = action => oneLine(action.key || action.prefix || '');
+export const nameOf = action => escapeControls(action.key || action.prefix || '');
 
 // effectOf returns what an action did, up to its name, such as "deleted 500 keys under ".
 export function effectOf({key, prefix, written, deleted}) {

@@ -1,275 +1,256 @@
-// The frame of the page: views, header, notices, keyboard shortcuts, and the loop that updates everything.
+// The frame of the page: its views, the keyboard shortcuts, and the loop that updates everything.
 
-import {changesPerSecond, sample} from './charts.js';
-import {drawCluster, drawMark} from './cluster.js';
-import {watchElection} from './election.js';
+import {latestWriteRate, takeSample} from './charts.js';
+import {drawCluster} from './cluster.js';
+import {updateElection} from './election.js';
+import {updateExpiry} from './facts.js';
+import {drawHeader} from './header.js';
 import {openHelp} from './help.js';
-import {begin, follow, onListKey, pace, redraw, search, unfollow, valuePane} from './keys.js';
-import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js';
+import {$, currentMember, keyOfPath, setText, sleep} from './lib.js';
+import {loadTree, pollWhileBusy} from './loading.js';
 import {interruptLongRead} from './longread.js';
-import {
-  addresses,
-  learnClients,
-  memberName,
-  members,
-  observe,
-  otherMembers,
-  summarise,
-  switchMember,
-  verdict,
-} from './members.js';
+import {addresses, loadMemberTable, memberName, members, pollMembers, switchMember} from './members.js';
+import {onListClick, onListKeyDown} from './navigation.js';
+import {showMessage, showRefusal} from './notice.js';
 import {updateRecent} from './recent.js';
-import {isReadOnly, learnRights} from './rights.js';
+import {loadRights} from './rights.js';
+import {search} from './search.js';
+import {selection} from './selection.js';
+import {interruptWatch} from './subscription.js';
 import {drawTimes} from './times.js';
-import {
-  changedShown,
-  closeEditor,
-  create,
-  drawValue,
-  edit,
-  show,
-  showAgain,
-  shown,
-  summary,
-  updateExpiry,
-} from './value.js';
+import {redrawTree} from './treeview.js';
+import {closeEditor, drawValue, editNewKey, editSelection, selectKey} from './value.js';
+import {watchWhileVisible} from './watch.js';
+
+const updateIntervalMs = 1000;
+const electionIntervalMs = 150; // replaces updateIntervalMs while there is no leader
+const maxElectionMs = 10000; // after this, the cluster probably has no majority, which can last for a long time
+const memberListIntervalMs = 30000;
+const searchDelayMs = 100;
 
 const isOpen = view => !$(`${view}-view`).hidden;
 
-// ---- Header and notices.
+// ---- Logging in.
 
-function drawHeader() {
-  const quiet = (Date.now() - home.heard) / 1000,
-    now = summarise(),
-    old = !now.leader || !!home.unavailable,
-    readOnly = isReadOnly();
-  if (!home.status) return;
-  drawMark();
-  if (old !== home.stale) {
-    home.stale = old;
-    if (!shown.edit) drawValue();
-  }
-  document.body.classList.toggle('outdated', quiet > 3);
-  document.body.classList.toggle('unused', home.status.revision < 2); // nothing was ever written
-  document.title = quiet > 3 ? 'No response – Pontoon' : old ? 'Unavailable – Pontoon' : 'Pontoon';
-  setText(
-    $('source'),
-    quiet > 3
-      ? `No response for ${duration(quiet)}`
-      : `${old ? 'May be outdated, ' : 'Live '}from member ${memberName(home.id)}, ` +
-          `revision ${number(home.status.revision)}${readOnly ? ', read only' : ''}`,
-  );
-  $('source').className = quiet > 3 || old ? 'trouble' : '';
-  $('new-key').hidden = readOnly;
-  drawNotice(now, quiet > 3);
-}
+const needsToken = () => !$('locked').hidden;
 
-const message = {text: '', until: 0};
-
-home.say = (text, className = '') => {
-  // for ten seconds
-  Object.assign(message, {text, className, until: Date.now() + 10000});
-  drawHeader();
-};
-
-home.onRefusal = error => home.say(`Rejected: ${error.message}.`, 'trouble');
-
-function drawNotice(now, silent) {
-  const isMessage = Date.now() < message.until,
-    unavailable = home.unavailable && `Member ${memberName(home.id)} is unavailable: ${home.unavailable}. `;
-  const text = isMessage
-    ? message.text
-    : silent
-      ? silence()
-      : !now.leader && !isOpen('cluster')
-        ? `${verdict(now).join('. ')} `
-        : unavailable;
-  $('notice').hidden = !text;
-  $('notice').className = isMessage ? message.className : 'trouble';
-  if ($('notice').dataset.text === String(text)) return; // so that screen readers do not repeat it
-  $('notice').dataset.text = text;
-  $('notice').replaceChildren(...(silent || unavailable ? [text, ...consoles()] : [text]));
-}
-
-const silence = () =>
-  `Member ${memberName(home.id)} is not responding. ` +
-  'This page shows the last known data and keeps trying to reconnect. ';
-
-function consoles() {
-  // links to the consoles of the other members, those that are up first
-  return otherMembers().flatMap(([id, url], i) => [
-    i ? ' or ' : 'Try ',
-    el('a', {href: `${url}/${location.hash}`}, `member ${memberName(id)}`),
-  ]);
-}
-
-// ---- Tokens.
-
-home.onToken = problem => {
+// askForToken replaces the views with the login form. problem is the reason why the current token was rejected, if any.
+function askForToken(problem) {
   $('token-error').textContent = problem ? `This token does not work: ${problem}.` : '';
   $('locked').hidden = false;
-  $('keys-view').hidden = $('cluster-view').hidden = true;
+  $('keys-view').hidden = true;
+  $('cluster-view').hidden = true;
   document.body.classList.add('locked');
   $('token').focus();
-  unfollow();
-};
+  interruptWatch();
+}
 
-const isLocked = () => !$('locked').hidden;
+function onTokenSubmit(event) {
+  event.preventDefault();
+  sessionStorage.setItem('token', $('token').value.trim());
+  location.reload();
+}
 
-// ---- Views, from the address: #keys, #keys/config/mail, #recent, #cluster.
+// ---- Views.
 
-function route() {
-  if (isLocked()) return;
-  const [view, ...rest] = location.hash.slice(1).split('/'),
-    cluster = view === 'cluster',
-    key = cluster ? shown.key : keyOfPath(rest.join('/'));
-  $('cluster-view').hidden = !cluster;
-  $('keys-view').hidden = cluster;
-  $('to-keys').ariaCurrent = cluster ? null : 'page';
-  $('to-cluster').ariaCurrent = cluster ? 'page' : null;
+// showView shows the view that the URL's fragment names: #keys, #keys/config/mail, #recent or #cluster.
+function showView() {
+  if (needsToken()) return;
+  const [view, ...pathSegments] = location.hash.slice(1).split('/');
+  const isCluster = view === 'cluster';
+  const key = isCluster ? selection.key : keyOfPath(pathSegments.join('/'));
+  $('cluster-view').hidden = !isCluster;
+  $('keys-view').hidden = isCluster;
+  $('to-keys').ariaCurrent = isCluster ? null : 'page';
+  $('to-cluster').ariaCurrent = isCluster ? 'page' : null;
   document.body.classList.toggle('reading', !!key);
   document.body.classList.toggle('recent', view === 'recent'); // a narrow screen has no room for the keys next to it
-  if (!cluster) $('to-keys').href = key ? location.hash : '#keys'; // returns to the same key
-  if (key !== shown.key) show(key);
-  if (cluster) {
+
+  if (!isCluster) $('to-keys').href = key ? location.hash : '#keys'; // returns to the same key
+  if (key !== selection.key) selectKey(key);
+  if (isCluster) {
     drawCluster();
-    beat.wake();
+    loop.wake();
   }
-  redraw();
+  redrawTree();
   updateRecent();
+}
+
+function onVisibilityChange() {
+  if (document.hidden) interruptWatch();
+  else redrawTree();
 }
 
 // ---- The keyboard.
 
-function onKey(event) {
-  const typing = /INPUT|TEXTAREA|SELECT/.test(event.target.tagName) && event.target.type !== 'radio';
-  if (isLocked() || document.querySelector('dialog[open]')) return;
-  if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && shown.edit) {
-    event.preventDefault(); // otherwise the key would also answer a dialog that saving opens
-    return $('editor').requestSubmit();
+const showHelp = () => openHelp().catch(showRefusal);
+
+// shortcuts apply unless the user is typing.
+const shortcuts = {
+  '/': focusSearch,
+  '?': showHelp,
+  1: () => $('to-keys').click(),
+  2: () => $('to-cluster').click(),
+  e() {
+    if (isOpen('keys')) editSelection();
+  },
+  n() {
+    if (isOpen('keys')) editNewKey();
+  },
+};
+
+function onKeyDown(event) {
+  if (needsToken() || document.querySelector('dialog[open]')) return;
+  const {key, target} = event;
+  const hasControl = event.ctrlKey || event.metaKey;
+  const isTyping = /INPUT|TEXTAREA|SELECT/.test(target.tagName) && target.type !== 'radio';
+  const mayBeShortcut = !isTyping && !hasControl && !event.altKey;
+
+  if (key === 'Enter' && hasControl && selection.editor) {
+    event.preventDefault(); // otherwise the key would also confirm a dialog that saving opens
+    $('editor').requestSubmit();
+  } else if (key === 'Escape') {
+    onEscape(target);
+  } else if (key === 'ArrowDown' && target === document.body) {
+    $('list').focus();
+  } else if (mayBeShortcut && shortcuts[key]) {
+    event.preventDefault();
+    shortcuts[key]();
   }
-  if (event.key === 'Escape' && shown.edit) return closeEditor();
-  if (event.key === 'Escape') return event.target === $('search') ? clearSearch() : $('list').focus();
-  if (event.key === 'ArrowDown' && event.target === document.body) return $('list').focus();
-  if (typing || event.ctrlKey || event.metaKey || event.altKey) return;
-  const keys = {
-    '/': toSearch,
-    e: () => isOpen('keys') && edit(),
-    n: () => isOpen('keys') && create(),
-    '?': () => openHelp().catch(home.onRefusal),
-    1: () => $('to-keys').click(),
-    2: () => $('to-cluster').click(),
-  };
-  if (!keys[event.key]) return;
-  event.preventDefault();
-  keys[event.key]();
 }
 
-function toSearch() {
+function onEscape(target) {
+  if (selection.editor) closeEditor();
+  else if (target === $('search')) clearSearch();
+  else $('list').focus();
+}
+
+// ---- The search field.
+
+let searchTimer = 0;
+
+function scheduleSearch() {
+  clearTimeout(searchTimer);
+  searchTimer = setTimeout(() => search($('search').value).catch(showRefusal), searchDelayMs);
+}
+
+function focusSearch() {
   if (!isOpen('keys')) $('to-keys').click();
-  setTimeout(() => $('search').focus());
-}
-
-function onSearch() {
-  clearTimeout(onSearch.timer);
-  onSearch.timer = setTimeout(() => search($('search').value).catch(home.onRefusal), 100);
+  setTimeout(() => $('search').focus()); // after the view has changed
 }
 
 function clearSearch() {
   $('search').value = '';
   $('search').blur();
-  onSearch();
+  scheduleSearch();
 }
 
-// ---- The update loop: once per second while the page is visible, more often while there is no leader.
+function onSearchKeyDown(event) {
+  if (event.key !== 'ArrowDown' && event.key !== 'Enter') return;
+  event.preventDefault();
+  $('list').focus();
+}
 
-const beat = {wake: () => {}, lost: 0};
+// ---- The update loop.
 
-async function run() {
-  for (
-    ;
-    !isLocked();
-    await Promise.race([
-      pause(wait()),
-      new Promise(done => {
-        beat.wake = done;
-      }),
-    ])
-  ) {
-    if (document.hidden) await new Promise(done => document.addEventListener('visibilitychange', done, {once: true}));
-    await step().catch(recover);
+const loop = {
+  wake: () => {}, // ends the pause before the next update
+  leaderLostAtMs: 0, // zero while there is a leader
+  membersLoadedAtMs: 0,
+  isTreeLoaded: false,
+};
+
+// runLoop updates the page while it is visible, until the member asks for a token.
+async function runLoop() {
+  while (!needsToken()) {
+    if (document.hidden) {
+      await new Promise(resolve => document.addEventListener('visibilitychange', resolve, {once: true}));
+    }
+    await update().catch(onUpdateError);
     drawHeader();
     drawTimes();
     if (isOpen('cluster')) drawCluster();
+
+    const woken = new Promise(resolve => {
+      loop.wake = resolve;
+    });
+    await Promise.race([sleep(nextIntervalMs()), woken]);
   }
 }
 
-async function recover(error) {
-  if (!error.silent && !error.status) reportError(error);
-  if (!home.status) return setText($('source'), `Retrying: ${error.message}`);
-  if (error.silent) await leave('is not responding', '/v1/status');
-}
-
-async function leave(reason, probe) {
-  const {id} = home;
-  if (!(await switchMember(probe))) return;
-  unfollow(); // the watch resumes on the new member, even if the old one keeps its connection open
-  interruptLongRead();
-  if (!shown.edit) drawValue(); // it contains the member's address
-  if (home.id !== id) home.say(`Member ${memberName(id)} ${reason}. This page now uses member ${memberName(home.id)}.`);
-}
-
-async function step() {
-  if (!home.status) await learnRights();
-  if (home.unavailable) await leave('is unavailable', '/readyz');
-  await observe(isOpen('cluster'));
+async function update() {
+  if (!currentMember.status) await loadRights();
+  if (currentMember.unavailableReason) await failOver('is unavailable', '/readyz');
+  await pollMembers(isOpen('cluster'));
   updateRecent(); // not awaited, because it may take a long time
-  watchElection();
-  await sample(isOpen('cluster'));
-  if (Date.now() - (beat.learnt || 0) > 30000 || members().some(({id}) => !addresses.has(id))) {
-    beat.learnt = Date.now();
-    await learnClients();
+  updateElection();
+  await takeSample(isOpen('cluster'));
+  await updateMemberList();
+
+  pollWhileBusy(latestWriteRate(), currentMember.status.revision);
+  if (!loop.isTreeLoaded) {
+    await loadTree();
+    loop.isTreeLoaded = true;
   }
-  pace(changesPerSecond(), home.status.revision);
-  if (!beat.begun) {
-    await begin();
-    beat.begun = true;
-  }
-  follow();
+  watchWhileVisible();
   if (isOpen('keys')) await updateExpiry();
 }
 
-function wait() {
-  // poll faster for ten seconds only: a cluster may have no majority for a long time
-  if (home.status?.leader) beat.lost = 0;
-  else beat.lost ||= Date.now();
-  return beat.lost && Date.now() - beat.lost < 10000 ? 150 : 1000;
+async function updateMemberList() {
+  const isDue = Date.now() - loop.membersLoadedAtMs > memberListIntervalMs;
+  const hasNewMember = members().some(({id}) => !addresses.has(id));
+  if (!isDue && !hasNewMember) return;
+  loop.membersLoadedAtMs = Date.now();
+  await loadMemberTable();
 }
 
-Object.assign(valuePane, {changedShown, showAgain, shown, summary});
-$('list').onscroll = redraw;
-$('list').onkeydown = onListKey;
-$('search').oninput = onSearch;
-$('search').onkeydown = event => {
-  if (/ArrowDown|Enter/.test(event.key)) {
-    event.preventDefault();
-    $('list').focus();
+async function onUpdateError(error) {
+  const isBug = !error.silent && !error.status;
+  if (isBug) reportError(error);
+  if (!currentMember.status) setText($('source'), `Retrying: ${error.message}`);
+  else if (error.silent) await failOver('is not responding', '/v1/status');
+}
+
+// failOver switches to a member that responds to a request for probePath. reason is the problem with the current one.
+async function failOver(reason, probePath) {
+  const oldID = currentMember.id;
+  if (!(await switchMember(probePath))) return;
+  interruptWatch(); // the watch resumes on the new member, even if the old one keeps its connection open
+  interruptLongRead();
+  if (!selection.editor) drawValue(); // it contains the member's address
+  if (currentMember.id === oldID) return;
+  showMessage(`Member ${memberName(oldID)} ${reason}. This page now uses member ${memberName(currentMember.id)}.`);
+  drawHeader();
+}
+
+function nextIntervalMs() {
+  if (currentMember.status?.leader) {
+    loop.leaderLostAtMs = 0;
+    return updateIntervalMs;
   }
-};
-$('new-key').onclick = create;
+  loop.leaderLostAtMs ||= Date.now();
+  return Date.now() - loop.leaderLostAtMs < maxElectionMs ? electionIntervalMs : updateIntervalMs;
+}
+
+// ---- The start.
+
+$('list').onscroll = redrawTree;
+$('list').onclick = onListClick;
+$('list').onkeydown = onListKeyDown;
+$('search').oninput = scheduleSearch;
+$('search').onkeydown = onSearchKeyDown;
+$('new-key').onclick = editNewKey;
 $('to-recent').onclick = () => {
-  if (shown.edit) closeEditor();
+  if (selection.editor) closeEditor();
 };
-$('help-open').onclick = () => openHelp().catch(home.onRefusal);
-$('token-form').onsubmit = event => {
-  event.preventDefault();
-  sessionStorage.setItem('token', $('token').value.trim());
-  location.reload();
-};
-addEventListener('keydown', onKey);
-addEventListener('hashchange', route);
-addEventListener('resize', redraw);
-document.addEventListener('visibilitychange', () => (document.hidden ? unfollow() : redraw()));
+$('help-open').onclick = showHelp;
+$('token-form').onsubmit = onTokenSubmit;
+addEventListener('keydown', onKeyDown);
+addEventListener('hashchange', showView);
+addEventListener('resize', redrawTree);
+addEventListener('unauthorized', event => askForToken(event.detail));
+document.addEventListener('visibilitychange', onVisibilityChange);
+
 drawValue();
-route();
-run();
+showView();
+runLoop();

@@ -1,58 +1,113 @@
 // The cluster view: its state, the effect of one more failure, and the members with their logs on a common scale.
 
-import {drawChanges} from './changes.js';
-import {drawStrips} from './charts.js';
+import {drawChangeButtons} from './changes.js';
+import {drawCharts} from './charts.js';
 import {drawElection} from './election.js';
 import {drawHealth} from './health.js';
-import {$, duration, el, home, isLongID, number, setText, size} from './lib.js';
-import {addresses, clients, isUp, memberName, members, names, summarise, verdict, views} from './members.js';
+import {$, currentMember, el, formatDuration, formatNumber, formatSize, isLongID, setText} from './lib.js';
+import {
+  addresses,
+  clientURLs,
+  customNames,
+  describeCluster,
+  findLeader,
+  isUp,
+  knownStatuses,
+  memberName,
+  members,
+  polls,
+  summarizeCluster,
+} from './members.js';
 
-const cells = 40; // of a log
-const rows = new Map(); // member ID → its row, which is kept, so that users can click on what it contains
+const cellsPerLog = 40;
+const scaleMargin = 1.2; // the cells cover this multiple of the largest lag, so that the shortest log fills some
+const figureColumns = 5; // the columns that drawFigures fills
 
+// rows maps a member ID to its table row. Rows are reused, so that users can click on what they contain.
+const rows = new Map();
+
+// drawCluster updates the whole cluster view.
 export function drawCluster() {
-  if (!home.status) return;
-  const now = summarise(),
-    [head, rest] = verdict(now);
-  setText($('verdict'), head);
-  setText($('outlook'), rest);
+  if (!currentMember.status) return;
+  const [headline, outlook] = describeCluster(summarizeCluster());
+  setText($('verdict'), headline);
+  setText($('outlook'), outlook);
   drawHealth();
   drawElection();
   drawMembers();
-  drawStrips();
-  drawChanges();
+  drawCharts();
+  drawChangeButtons();
 }
 
+// drawMembers updates the table of members.
 function drawMembers() {
-  const all = members(),
-    statuses = [...views.values()].map(view => view.status).filter(Boolean);
-  // A former leader needs a moment to notice the new one, so the highest term counts.
-  const lead = statuses.filter(status => status.role === 'leader').sort((a, b) => b.term - a.term)[0];
-  const matches = new Map(lead?.peers.map(peer => [peer.id, peer.match_index])); // all logs at the same moment
-  const lengths = new Map(
-    all
-      .map(({id}) => [id, matches.get(id) ?? views.get(id)?.status?.last_index])
-      .filter(([, length]) => length !== undefined),
-  );
-  const end = lead?.last_index || Math.max(0, ...lengths.values()),
-    each = cellSize(end, Math.min(end, ...lengths.values())),
-    committed = Math.max(0, ...statuses.map(status => status.committed_index));
-  setText($('scale'), each === 1 ? `Log, the last ${cells} entries` : `Log, ${number(each)} entries per cell`);
-  for (const id of rows.keys()) if (!all.some(member => member.id === id)) rows.delete(id);
-  const shown = all.map(({id}) => rows.get(id) || rows.set(id, newRow(id)).get(id)),
-    body = $('members').tBodies[0];
-  if (shown.length !== body.rows.length || shown.some((row, i) => row !== body.rows[i])) body.replaceChildren(...shown);
-  for (const member of all) drawMember(member, lead?.id, lengths.get(member.id), {end, each, committed});
+  const allMembers = members();
+  const statuses = knownStatuses();
+  const leader = findLeader(statuses);
+  const lastIndexes = findLastIndexes(allMembers, leader);
+  const scale = chooseScale(lastIndexes, leader, statuses);
+  setText($('scale'), describeScale(scale));
+  updateRows(allMembers);
+  for (const member of allMembers) {
+    const row = rows.get(member.id);
+    const lastIndex = lastIndexes.get(member.id);
+    drawHeading(row, member, leader?.id);
+    drawLog(row, lastIndex, scale);
+    drawFigures(row, member.id, lastIndex, scale);
+  }
 }
 
-function cellSize(end, shortest) {
-  // in entries: 1, 2 or 5 times a power of ten, so that the end of the shortest log is visible
-  const need = Math.max(1, ((end - shortest) * 1.2) / cells),
-    power = 10 ** Math.floor(Math.log10(need));
-  return Math.min(
-    [1, 2, 5, 10].map(n => n * power).find(step => step >= need),
-    Math.ceil(end / cells) || 1,
-  );
+// findLastIndexes returns a map from member ID to the last index of that member's log, if the index is known. It
+// prefers the match indexes in the leader's status, because they describe all logs at the same moment.
+function findLastIndexes(allMembers, leader) {
+  const matchIndexes = new Map(leader?.peers.map(peer => [peer.id, peer.match_index]));
+  const lastIndexes = new Map();
+  for (const {id} of allMembers) {
+    const lastIndex = matchIndexes.get(id) ?? polls.get(id)?.status?.last_index;
+    if (lastIndex !== undefined) lastIndexes.set(id, lastIndex);
+  }
+  return lastIndexes;
+}
+
+// chooseScale returns the scale on which all logs are drawn. Its last cell ends at endIndex.
+function chooseScale(lastIndexes, leader, statuses) {
+  const endIndex = leader?.last_index || Math.max(0, ...lastIndexes.values());
+  const lowestIndex = Math.min(endIndex, ...lastIndexes.values());
+  return {
+    endIndex,
+    entriesPerCell: chooseEntriesPerCell(endIndex, lowestIndex),
+    committedIndex: Math.max(0, ...statuses.map(status => status.committed_index)),
+  };
+}
+
+// chooseEntriesPerCell returns 1, 2 or 5 times a power of ten, so that the end of the shortest log, at lowestIndex, is
+// visible. It returns less if that is enough to show the whole log.
+function chooseEntriesPerCell(endIndex, lowestIndex) {
+  const needed = Math.max(1, ((endIndex - lowestIndex) * scaleMargin) / cellsPerLog);
+  const powerOfTen = 10 ** Math.floor(Math.log10(needed));
+  const rounded = [1, 2, 5, 10].map(factor => factor * powerOfTen).find(step => step >= needed);
+  const enoughForWholeLog = Math.ceil(endIndex / cellsPerLog) || 1;
+  return Math.min(rounded, enoughForWholeLog);
+}
+
+function describeScale({entriesPerCell}) {
+  if (entriesPerCell === 1) return `Log, the last ${cellsPerLog} entries`;
+  return `Log, ${formatNumber(entriesPerCell)} entries per cell`;
+}
+
+// updateRows gives the table one row for each member. It leaves the table alone unless the members have changed.
+function updateRows(allMembers) {
+  const ids = allMembers.map(member => member.id);
+  for (const id of rows.keys()) {
+    if (!ids.includes(id)) rows.delete(id);
+  }
+  for (const id of ids) {
+    if (!rows.has(id)) rows.set(id, newRow(id));
+  }
+  const wanted = ids.map(id => rows.get(id));
+  const body = $('members').tBodies[0];
+  const hasChanged = wanted.length !== body.rows.length || wanted.some((row, i) => row !== body.rows[i]);
+  if (hasChanged) body.replaceChildren(...wanted);
 }
 
 function newRow(id) {
@@ -61,59 +116,96 @@ function newRow(id) {
     {},
     el('th', {scope: 'row'}, el('div', {}, el('b'), el('span', {}, el('span'), el('small')))),
     el('td', {className: 'log'}),
-    ...Array.from({length: 5}, () => el('td')),
+    ...Array.from({length: figureColumns}, () => el('td')),
   );
   row.dataset.member = id;
   return row;
 }
 
-function drawMember({id, role}, leader, length, log) {
-  // length is undefined if unknown
-  const {status = {}, at} = views.get(id) || {},
-    row = rows.get(id),
-    [, picture, ...facts] = row.cells,
-    [does, where] = row.querySelector('th span').children,
-    bytes = value => (value ? size(value) : '–');
-  let state = role === 'learner' ? 'learner' : status.role || 'voter';
-  if (!isUp(id)) state = at ? `no response for ${duration((Date.now() - at) / 1000)}` : 'no response';
-  else if (id === leader) state = 'leader';
-  else if (state === 'leader') state = 'was leader';
-  row.className = !isUp(id) ? 'silent' : state === 'leader' ? 'leader' : '';
-  row.cells[0].className = names.has(id) || isLongID(id) ? 'long-id' : '';
+// drawHeading shows a member's name, state and address in the first cell of its row, and styles the row by that state.
+function drawHeading(row, member, leaderID) {
+  const {id} = member;
+  const [stateLabel, addressLabel] = row.querySelector('th span').children;
+  row.className = rowClass(id, leaderID);
+  row.cells[0].className = customNames.has(id) || isLongID(id) ? 'long-id' : '';
   setText(row.querySelector('th b'), memberName(id));
-  setText(does, isUp(id) && status.term ? `${state}, term ${status.term}` : state);
+  setText(stateLabel, describeState(member, leaderID));
+
   const address = addresses.get(id) || '';
-  setText(where, names.has(id) ? `${address}, ID ${id}` : address);
-  where.title = `Peer address. Client URL: ${clients.get(id) || 'unknown'}`;
-  picture.ariaLabel = length === undefined ? null : `log up to ${number(length)}`;
-  picture.replaceChildren(length === undefined ? 'unknown' : logCells(length, log));
-  const texts = {
-    Behind: length === undefined ? '–' : number(Math.max(0, log.end - length)),
-    Data: bytes(status.sizes?.state_bytes),
-    'Disk free': bytes(status.disk_free_bytes),
-    Memory: bytes(status.memory_bytes),
-    Version: status.version || '–',
-  };
-  for (const [i, [name, text]] of Object.entries(texts).entries()) {
-    facts[i].dataset.name = name; // shown on narrow screens, which have no table head
-    setText(facts[i], text);
-  }
+  setText(addressLabel, customNames.has(id) ? `${address}, ID ${id}` : address);
+  addressLabel.title = `Peer address. Client URL: ${clientURLs.get(id) || 'unknown'}`;
 }
 
-function logCells(length, {end, each, committed}) {
-  const starts = Array.from({length: cells}, (_, i) => end - (cells - i) * each);
+function rowClass(id, leaderID) {
+  if (!isUp(id)) return 'silent';
+  return id === leaderID ? 'leader' : '';
+}
+
+// describeState returns a member's role and term, or for how long it has not responded.
+function describeState(member, leaderID) {
+  const {status = {}, receivedAt} = polls.get(member.id) || {};
+  if (!isUp(member.id)) {
+    return receivedAt ? `no response for ${formatDuration((Date.now() - receivedAt) / 1000)}` : 'no response';
+  }
+  const role = describeRole(member, status, leaderID);
+  return status.term ? `${role}, term ${status.term}` : role;
+}
+
+function describeRole(member, status, leaderID) {
+  if (member.id === leaderID) return 'leader';
+  if (member.role === 'learner') return 'learner';
+  if (status.role === 'leader') return 'was leader';
+  return status.role || 'voter';
+}
+
+// drawLog shows a member's log in the second cell of its row. lastIndex is undefined if it is unknown.
+function drawLog(row, lastIndex, scale) {
+  const picture = row.cells[1];
+  if (lastIndex === undefined) {
+    picture.ariaLabel = null;
+    picture.replaceChildren('unknown');
+    return;
+  }
+  picture.ariaLabel = `log up to ${formatNumber(lastIndex)}`;
+  picture.replaceChildren(logCells(lastIndex, scale));
+}
+
+// logCells returns the picture of a log that ends at lastIndex. Each cell stands for the entries that follow its start.
+function logCells(lastIndex, {endIndex, entriesPerCell, committedIndex}) {
+  const starts = Array.from({length: cellsPerLog}, (_, i) => endIndex - (cellsPerLog - i) * entriesPerCell);
   const classOf = start => {
-    if (start + each <= 0) return 'unused'; // before the first entry of a short log
-    if (start >= length) return '';
-    return start < committed ? 'sure' : 'open';
+    if (start + entriesPerCell <= 0) return 'unused'; // before the first entry of a short log
+    if (start >= lastIndex) return '';
+    return start < committedIndex ? 'sure' : 'open';
   };
   return el('div', {}, ...starts.map(start => el('i', {className: classOf(start)})));
 }
 
-// ---- The logo has a bar for each member: taller for the leader, hollow if the member does not respond.
+// drawFigures fills the remaining cells of a member's row. lastIndex is undefined if it is unknown.
+function drawFigures(row, id, lastIndex, scale) {
+  const {status = {}} = polls.get(id) || {};
+  const [, , ...cells] = row.cells;
+  const figures = {
+    Behind: lastIndex === undefined ? '–' : formatNumber(Math.max(0, scale.endIndex - lastIndex)),
+    Data: sizeOrDash(status.sizes?.state_bytes),
+    'Disk free': sizeOrDash(status.disk_free_bytes),
+    Memory: sizeOrDash(status.memory_bytes),
+    Version: status.version || '–',
+  };
+  for (const [i, [name, text]] of Object.entries(figures).entries()) {
+    cells[i].dataset.name = name; // shown on narrow screens, which have no table head
+    setText(cells[i], text);
+  }
+}
 
-export function drawMark() {
-  $('rafts').replaceChildren(
-    ...members().map(({id}) => el('i', {className: id === home.status.leader ? 'leader' : isUp(id) ? '' : 'gone'})),
-  );
+const sizeOrDash = bytes => (bytes ? formatSize(bytes) : '–');
+
+// drawLogo draws the logo, which has a bar for each member: taller for the leader, hollow if the member is down.
+export function drawLogo() {
+  $('rafts').replaceChildren(...members().map(({id}) => el('i', {className: logoBarClass(id)})));
+}
+
+function logoBarClass(id) {
+  if (id === currentMember.status.leader) return 'leader';
+  return isUp(id) ? '' : 'gone';
 }

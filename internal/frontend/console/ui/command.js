@@ -1,16 +1,17 @@
 // Commands for the undos that the console does not apply itself.
 
 import {copyButton} from './dialog.js';
-import {address, el, keyOfPath, keyText, toKey} from './lib.js';
+import {el, keyOfPath, keyText, memberURL, toKey} from './lib.js';
 
 // describeCommand returns the elements that show a pontoon command for this member. The command starts with words, and
 // continues with the arguments that correspond to request, a query for /v1/undo.
 export function describeCommand(words, request) {
   const options = request.split('&').map(parseOption);
-  if (options.some(({value}) => value.includes('\0')))
+  if (options.some(({value}) => value.includes('\0'))) {
     return [el('p', {}, 'A command cannot contain the zero byte in these keys. Select them with --match instead.')];
+  }
 
-  const connection = ['--endpoints', address()];
+  const connection = ['--endpoints', memberURL()];
   if (location.protocol === 'https:') connection.push('--ca', 'ca.pem');
   const flags = options.flatMap(flagsOf);
   const command = ['pontoon', ...words.map(toKey), ...flags, ...connection].map(quote).join(' ');
@@ -25,6 +26,7 @@ function parseOption(option) {
   return {name, value: keyOfPath(value.replaceAll('+', ' '))};
 }
 
+// flagsOf returns the command-line arguments that correspond to a query option.
 function flagsOf({name, value}) {
   if (name === 'events') return ['--only-deletes'];
   if (name === 'overwrite') return ['--overwrite'];
@@ -36,6 +38,8 @@ function flagsOf({name, value}) {
 function quote(word) {
   if (/^[\w/.,:@%+-]+$/.test(word)) return word;
   const text = keyText(word);
-  if (toKey(text) === word) return `'${text.replaceAll("'", "'\\''")}'`;
-  return `$'${keyText(word.replace(/['\\]/g, '\\$&'))}'`;
+  const isText = toKey(text) === word;
+  if (isText) return `'${text.replaceAll("'", "'\\''")}'`;
+  const escaped = word.replace(/['\\]/g, '\\$&');
+  return `$'${keyText(escaped)}'`;
 }

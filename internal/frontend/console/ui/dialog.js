@@ -2,49 +2,66 @@
 
 import {$, el} from './lib.js';
 
-const isDangerous = action => /^(Delete|Remove)/.test(action);
+const copyFeedbackMs = 1500; // how long a copy button shows its result
 
-// ask shows a dialog, and returns the action that the user chose, or '' if none. It adds a button that closes the
-// dialog, unless an action such as "Keep editing" serves that purpose.
+// ask shows a dialog with a button for each action. It returns a promise of the action that the user chose, or of '' if
+// the user chose none.
 export function ask(question, content, ...actions) {
-  const buttons = actions.map(value =>
-    el('button', {className: isDangerous(value) ? 'danger' : value === actions[0] ? 'main' : '', value}, value),
-  );
-  if (!actions.some(action => action.startsWith('Keep')))
-    buttons.push(el('button', {value: '', formNoValidate: true}, actions.length ? 'Cancel' : 'Close'));
   const form = el(
     'form',
     {method: 'dialog'},
     el('h2', {id: 'ask-title'}, question),
     ...content,
-    el('div', {className: 'bar'}, ...buttons),
+    el('div', {className: 'bar'}, ...actionButtons(actions)),
   );
-  $('ask').replaceChildren(form);
-  $('ask').returnValue = '';
-  $('ask').showModal();
-  return new Promise(done => {
-    $('ask').onclose = () => done($('ask').returnValue);
+  const dialog = $('ask');
+  dialog.replaceChildren(form);
+  dialog.returnValue = '';
+  dialog.showModal();
+  return new Promise(resolve => {
+    dialog.onclose = () => resolve(dialog.returnValue);
   });
 }
 
-export const field = (name, input) => el('label', {className: 'field'}, name, input);
+// actionButtons returns a button for each action. It adds a button that closes the dialog, unless an action such as
+// "Keep editing" serves that purpose.
+function actionButtons(actions) {
+  const buttons = actions.map(action => el('button', {className: buttonClass(action, actions), value: action}, action));
+  if (!actions.some(action => action.startsWith('Keep'))) {
+    buttons.push(el('button', {value: '', formNoValidate: true}, actions.length ? 'Cancel' : 'Close'));
+  }
+  return buttons;
+}
 
-export function copyButton(text) {
+// buttonClass returns the CSS class that marks an action as destructive, or as the first of the actions.
+function buttonClass(action, actions) {
+  if (/^(Delete|Remove)/.test(action)) return 'danger';
+  return action === actions[0] ? 'main' : '';
+}
+
+// field returns an input with its label.
+export const field = (label, input) => el('label', {className: 'field'}, label, input);
+
+// copyButton returns a button that copies the result of getText to the clipboard.
+export function copyButton(getText) {
   const button = el('button', {type: 'button'}, 'Copy');
   button.onclick = async () => {
-    const copied = await copy(text()).catch(() => false);
+    const copied = await copy(getText()).catch(() => false);
     button.textContent = copied ? 'Copied' : 'Could not copy';
-    setTimeout(() => (button.textContent = 'Copy'), 1500);
+    setTimeout(() => {
+      button.textContent = 'Copy';
+    }, copyFeedbackMs);
   };
   return button;
 }
 
-// copy reports whether the text is in the clipboard.
+// copy writes text to the clipboard, and reports whether that succeeded.
 async function copy(text) {
   if (navigator.clipboard) return navigator.clipboard.writeText(text).then(() => true);
-  // Without TLS, browsers offer only this, except on the user's own machine.
+  // Without TLS, browsers offer the Clipboard API only on localhost. Elsewhere, they can only copy a selection.
   const area = el('textarea', {className: 'unseen', value: text});
-  (document.querySelector('dialog[open]') || document.body).append(area);
+  const parent = document.querySelector('dialog[open]') || document.body;
+  parent.append(area);
   area.select();
   const copied = document.execCommand('copy');
   area.remove();

@@ -1,28 +1,34 @@
 // Values as text, readable strings, JSON or hex, and the differences between two values.
 
-import {el, narrow, plural} from './lib.js';
+import {el, formatSize, narrowScreen, plural} from './lib.js';
 
-const shownBytes = 64 << 10; // how much of a value is shown as strings or hex
-const shownDifferences = 12; // lines
-const maxComparisons = 250000; // pairs of lines
+const maxShownBytes = 64 << 10; // how much of a value is shown as strings or hex
+const maxSummaryLength = 90;
+const maxShownDiffLines = 12;
+const maxComparedLinePairs = 250_000;
 
-export const bytesOf = (entry, limit = Infinity) =>
-  entry.value === undefined
-    ? Uint8Array.from(atob(entry.value_b64 || '').slice(0, limit), c => c.charCodeAt(0))
-    : new TextEncoder().encode(entry.value).subarray(0, limit);
-const isLong = entry => bytesOf(entry, shownBytes + 1).length > shownBytes;
+// bytesOf returns the first maxBytes bytes of an entry's value.
+export function bytesOf(entry, maxBytes = Infinity) {
+  if (entry.value !== undefined) return new TextEncoder().encode(entry.value).subarray(0, maxBytes);
+  const decoded = atob(entry.value_b64 || '');
+  return Uint8Array.from(decoded.slice(0, maxBytes), char => char.charCodeAt(0));
+}
 
-export const isJSON = entry => {
+// isLong reports whether a value is too long to be shown completely as strings or hex.
+const isLong = entry => bytesOf(entry, maxShownBytes + 1).length > maxShownBytes;
+
+// isJSON reports whether a value is a JSON object, a JSON array or null.
+export function isJSON(entry) {
   try {
     return typeof JSON.parse(entry.value) === 'object';
   } catch {
     return false;
   }
-};
+}
 
-// brokenJSON returns the parser's error message if before is a JSON object or array and after is not valid JSON.
+// brokenJSONReason returns the parser's error message if before is a JSON object or array and after is not valid JSON.
 // Otherwise it returns ''. Either entry may be null.
-export function brokenJSON(before, after) {
+export function brokenJSONReason(before, after) {
   if (!before || !after || !isJSON(before)) return '';
   if (after.value === undefined) return 'The value is binary';
   try {
@@ -36,8 +42,11 @@ export function brokenJSON(before, after) {
 // isBinary reports whether a value is not UTF-8, or has control characters other than white space and escape. The
 // encoding alone is not enough, because small protobuf messages are often valid UTF-8.
 export const isBinary = entry => entry.value === undefined || /[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(entry.value);
-export const isPlain = entry => !isBinary(entry) && !entry.value.includes('\r'); // text fields preserve it
 
+// isPlain reports whether a text field preserves a value. Text fields replace carriage returns.
+export const isPlain = entry => !isBinary(entry) && !entry.value.includes('\r');
+
+// bestFormat returns the format in which a value is easiest to read: text, json or hex.
 export function bestFormat(entry) {
   if (isBinary(entry)) return stringsOf(entry).length ? 'text' : 'hex';
   return isJSON(entry) ? 'json' : 'text';
@@ -45,43 +54,66 @@ export function bestFormat(entry) {
 
 // asText returns a value in the format text, json or hex. The text of a binary value is its strings, one per line.
 export function asText(entry, format = bestFormat(entry)) {
-  if (format === 'json') return pretty(entry.value);
+  if (format === 'json') return indentJSON(entry.value);
   if (format === 'text' && !isBinary(entry)) return entry.value;
-  const lines = format === 'hex' ? hexLines(bytesOf(entry, shownBytes)) : stringsOf(entry);
+  const lines = format === 'hex' ? hexLines(bytesOf(entry, maxShownBytes)) : stringsOf(entry);
   if (isLong(entry)) lines.push('… only the first 64 KiB are shown');
   return lines.join('\n');
 }
 
+// summarizeValue returns the beginning of an entry's value, on one line.
+export function summarizeValue(entry) {
+  if (isBinary(entry)) return `binary, ${formatSize(bytesOf(entry).length)}`;
+  const start = entry.value.slice(0, maxSummaryLength).replace(/\s+/g, ' ');
+  return entry.value.length > maxSummaryLength ? `${start}…` : start;
+}
+
 // stringsOf returns the runs of at least three printable characters. Shorter runs are mostly tags and lengths.
 function stringsOf(entry) {
-  const text = new TextDecoder().decode(bytesOf(entry, shownBytes));
+  const text = new TextDecoder().decode(bytesOf(entry, maxShownBytes));
   return text.match(/[^\p{C}\p{Zl}\p{Zp}\ufffd]{3,}/gu) ?? [];
 }
 
-// JSON is formatted token by token and not parsed, because parsing would change long numbers.
-export const compact = json => json.replace(/("(?:[^"\\]|\\.)*")|\s+/g, '$1');
+// compactJSON removes the white space between JSON tokens. It does not parse the JSON, which would change long numbers.
+export const compactJSON = json => json.replace(/("(?:[^"\\]|\\.)*")|\s+/g, '$1');
 
-function pretty(json) {
-  let line = '\n';
-  return compact(json).replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]/g, token => {
-    if ('{['.includes(token)) return token + (line += '  ');
-    if ('}]'.includes(token)) return (line = line.slice(0, -2)) + token;
-    return {',': ',' + line, ':': ': '}[token] || token;
+// indentJSON returns JSON with one field or element on each line. Like compactJSON, it works token by token.
+function indentJSON(json) {
+  const indent = '  ';
+  let lineBreak = '\n'; // includes the indentation of the next line
+  return compactJSON(json).replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]/g, token => {
+    switch (token) {
+      case '{':
+      case '[':
+        lineBreak += indent;
+        return token + lineBreak;
+      case '}':
+      case ']':
+        lineBreak = lineBreak.slice(0, -indent.length);
+        return lineBreak + token;
+      case ',':
+        return token + lineBreak;
+      case ':':
+        return ': ';
+      default:
+        return token;
+    }
   });
 }
 
+const toHex = (value, digits) => value.toString(16).padStart(digits, '0');
+const isPrintableASCII = byte => byte >= 0x20 && byte < 0x7f;
+
+// hexLines returns the lines of a hex dump. Each line has an offset, bytes in hex, and the same bytes as text.
 function hexLines(bytes) {
-  const width = narrow.matches ? 8 : 16,
-    lines = [];
-  for (let at = 0; at < bytes.length; at += width) {
-    const part = [...bytes.subarray(at, at + width)];
-    const text = part.map(byte => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '·')).join('');
-    lines.push(
-      `${at.toString(16).padStart(4, '0')}  ${part
-        .map(byte => byte.toString(16).padStart(2, '0'))
-        .join(' ')
-        .padEnd(width * 3)} ${text}`,
-    );
+  const bytesPerLine = narrowScreen.matches ? 8 : 16;
+  const hexWidth = bytesPerLine * 'ff '.length;
+  const lines = [];
+  for (let offset = 0; offset < bytes.length; offset += bytesPerLine) {
+    const lineBytes = [...bytes.subarray(offset, offset + bytesPerLine)];
+    const hex = lineBytes.map(byte => toHex(byte, 2)).join(' ');
+    const text = lineBytes.map(byte => (isPrintableASCII(byte) ? String.fromCharCode(byte) : '·')).join('');
+    lines.push(`${toHex(offset, 4)}  ${hex.padEnd(hexWidth)} ${text}`);
   }
   return lines;
 }
@@ -90,21 +122,22 @@ function hexLines(bytes) {
 
 // jsonLines splits valid or broken JSON into one line per field or element, without indentation.
 function jsonLines(text) {
-  const spread = text.replace(/"(?:[^"\\\n]|\\.)*"?|\{\}|\[\]|[{}[\],]|:\s*/g, token => {
+  const withLineBreaks = text.replace(/"(?:[^"\\\n]|\\.)*"?|\{\}|\[\]|[{}[\],]|:\s*/g, token => {
     if (['{', '[', ','].includes(token)) return `${token}\n`;
     if (['}', ']'].includes(token)) return `\n${token}`;
     return token.startsWith(':') ? ': ' : token;
   });
-  const lines = spread.split('\n').map(line => line.trim());
+  const lines = withLineBreaks.split('\n').map(line => line.trim());
   return lines.filter(Boolean);
 }
 
+// resemblesJSON reports whether a value begins like a JSON object, array or string, even if it is not valid.
 const resemblesJSON = entry => !isBinary(entry) && /^\s*[{["]/.test(entry.value);
 
 // splitterFor returns one function that splits all the entries into lines, so that equal parts yield equal lines.
 // Commas are ignored only if all values are valid JSON, because a comma may be what breaks a value.
 function splitterFor(entries) {
-  if (entries.every(isJSON)) return entry => jsonLines(compact(entry.value)).map(line => line.replace(/,$/, ''));
+  if (entries.every(isJSON)) return entry => jsonLines(compactJSON(entry.value)).map(line => line.replace(/,$/, ''));
   if (entries.some(isJSON) && entries.every(resemblesJSON)) return entry => jsonLines(entry.value);
   return entry => (isBinary(entry) ? stringsOf(entry) : entry.value.split('\n'));
 }
@@ -135,25 +168,50 @@ function withoutCommonEnds(a, b) {
   return [a.slice(head, a.length - tail), b.slice(head, b.length - tail)];
 }
 
-// diffLines returns elements for the first lines that differ, based on the longest common subsequence.
+// diffLines returns elements for the first lines that differ.
 function diffLines(before, after) {
   const [a, b] = withoutCommonEnds(before, after);
-  if ((a.length + 1) * (b.length + 1) > maxComparisons)
-    return [note(`${plural(after.length, 'line')}, too many to compare`)];
+  const linePairs = (a.length + 1) * (b.length + 1);
+  if (linePairs > maxComparedLinePairs) return [note(`${plural(after.length, 'line')}, too many to compare`)];
+
+  const lines = changedLines(a, b);
+  const omittedCount = lines.length - maxShownDiffLines;
+  if (omittedCount <= 0) return lines;
+  return [...lines.slice(0, maxShownDiffLines), note(`and ${plural(omittedCount, 'more line')}`)];
+}
+
+// changedLines returns a del element for each line of a, and an ins element for each line of b, except for the lines in
+// their longest common subsequence.
+function changedLines(a, b) {
+  const lengths = commonSubsequenceLengths(a, b);
   const lines = [];
-  const common = Array.from({length: a.length + 1}, () => new Uint16Array(b.length + 1));
-  for (let i = a.length - 1; i >= 0; i--)
-    for (let j = b.length - 1; j >= 0; j--) {
-      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
-    }
-  for (let i = 0, j = 0; i < a.length || j < b.length; ) {
-    if (i < a.length && j < b.length && a[i] === b[j]) {
+  let i = 0;
+  let j = 0;
+  while (i < a.length && j < b.length) {
+    if (a[i] === b[j]) {
       i++;
       j++;
-    } else if (i < a.length && (j === b.length || common[i + 1][j] >= common[i][j + 1]))
-      lines.push(el('del', {}, a[i++]));
-    else lines.push(el('ins', {}, b[j++]));
+    } else if (lengths[i + 1][j] >= lengths[i][j + 1]) {
+      lines.push(el('del', {}, a[i]));
+      i++;
+    } else {
+      lines.push(el('ins', {}, b[j]));
+      j++;
+    }
   }
-  const omitted = lines.length - shownDifferences;
-  return omitted > 0 ? [...lines.slice(0, shownDifferences), note(`and ${plural(omitted, 'more line')}`)] : lines;
+  for (const line of a.slice(i)) lines.push(el('del', {}, line));
+  for (const line of b.slice(j)) lines.push(el('ins', {}, line));
+  return lines;
+}
+
+// commonSubsequenceLengths returns a table in which [i][j] is the length of the longest common subsequence of
+// a.slice(i) and b.slice(j).
+function commonSubsequenceLengths(a, b) {
+  const lengths = Array.from({length: a.length + 1}, () => new Uint16Array(b.length + 1));
+  for (let i = a.length - 1; i >= 0; i--) {
+    for (let j = b.length - 1; j >= 0; j--) {
+      lengths[i][j] = a[i] === b[j] ? lengths[i + 1][j + 1] + 1 : Math.max(lengths[i + 1][j], lengths[i][j + 1]);
+    }
+  }
+  return lengths;
 }

@@ -1,38 +1,45 @@
 // The help: keyboard shortcuts, and a client program for each of several languages, with the addresses of this cluster.
 
 import {copyButton} from './dialog.js';
-import {$, address, el, example, get, home, keyText, setText} from './lib.js';
-import {clients} from './members.js';
+import {$, curlExample, currentMember, el, getJSON, keyText, memberURL, setText} from './lib.js';
+import {clientURLs} from './members.js';
 import {exampleKey, rights} from './rights.js';
 
+const usesTLS = location.protocol === 'https:';
+
+// openHelp opens the help dialog with an example for curl, and then loads the client programs.
 export async function openHelp() {
-  const token = sessionStorage.getItem('token'),
-    usesTLS = location.protocol === 'https:';
-  setText(
-    $('version'),
-    `Pontoon ${home.status?.version || ''}${token ? `, logged in with the token ${rights.name}` : ''}`,
-  );
+  const token = sessionStorage.getItem('token');
+  const login = token ? `, logged in with the token ${rights.name}` : '';
+  setText($('version'), `Pontoon ${currentMember.status?.version || ''}${login}`);
   $('log-out').hidden = !token;
   $('credentials').hidden = !token && !usesTLS;
-  setText($('usage'), example(exampleKey()));
+  setText($('usage'), curlExample(exampleKey()));
   setText($('run'), '');
   $('help').showModal();
-  const {endpoints, programs} = await get('/ui/examples.json'),
-    urls = [...clients.values()].filter(Boolean).join() || address(),
-    ca = usesTLS ? 'PONTOON_CA=ca.pem ' : '';
-  const show = ({file, run, text}, chosen) => {
-    for (const button of buttons) button.ariaPressed = button === chosen;
-    setText($('usage'), text.replace(endpoints, urls));
-    const command = `${ca}${run} get ${keyText(exampleKey())}`;
-    setText($('run'), `Save it as ${file}, check its first lines for requirements, and run it: ${command}`);
-  };
-  const buttons = programs.map(program =>
-    el('button', {type: 'button', onclick: event => show(program, event.target)}, program.language),
-  );
-  $('languages').replaceChildren(
-    ...buttons,
-    copyButton(() => $('usage').textContent),
-  );
+  drawLanguages(await getJSON('/ui/examples.json'));
+}
+
+// drawLanguages shows a button for each program. endpoints is the text in the programs that this cluster's client URLs
+// replace.
+function drawLanguages({endpoints, programs}) {
+  const urls = [...clientURLs.values()].filter(Boolean).join() || memberURL();
+  const buttons = programs.map(program => {
+    const onclick = event => {
+      for (const button of buttons) button.ariaPressed = button === event.target;
+      setText($('usage'), program.text.replace(endpoints, urls));
+      setText($('run'), describeHowToRun(program));
+    };
+    return el('button', {type: 'button', onclick}, program.language);
+  });
+  const copyUsage = copyButton(() => $('usage').textContent);
+  $('languages').replaceChildren(...buttons, copyUsage);
+}
+
+function describeHowToRun(program) {
+  const environment = usesTLS ? 'PONTOON_CA=ca.pem ' : '';
+  const command = `${environment}${program.run} get ${keyText(exampleKey())}`;
+  return `Save it as ${program.file}, check its first lines for requirements, and run it: ${command}`;
 }
 
 $('log-out').onclick = () => {

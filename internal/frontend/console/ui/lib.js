@@ -1,125 +1,189 @@
 // Shared code: small helpers, keys as bytes, and requests to the member that serves this page.
 
-export const narrow = matchMedia('(max-width: 760px)');
-export const $ = id => document.getElementById(id);
-export const pause = ms => new Promise(done => setTimeout(done, ms));
-const digits = new Intl.NumberFormat('en', {maximumFractionDigits: 0});
-export const number = n => digits.format(n);
-export const plural = (n, word) => `${number(n)} ${word}${n === 1 ? '' : 's'}`;
-export const inWords = n => ['no', 'one', 'two', 'three', 'four', 'five', 'six', 'seven'][n] || String(n);
+export const narrowScreen = matchMedia('(max-width: 760px)');
+export const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 
-export function el(tag, props = {}, ...children) {
-  const node = Object.assign(document.createElement(tag), props);
+// ---- DOM nodes.
+
+// $ returns the element with an ID.
+export const $ = id => document.getElementById(id);
+
+// el creates an element.
+export function el(tag, properties = {}, ...children) {
+  const node = Object.assign(document.createElement(tag), properties);
   node.append(...children);
   return node;
 }
 
+// setText changes a node only if its text differs, so that screen readers do not repeat it.
 export function setText(node, text) {
-  // only if it differs, so that screen readers do not repeat it
   if (node.textContent !== text) node.textContent = text;
 }
 
-export function size(bytes) {
-  const step = bytes < 1e3 ? 0 : bytes < 1e6 ? 1 : bytes < 1e9 ? 2 : 3;
-  const value = bytes / 1000 ** step;
-  return `${value < 10 && step ? value.toFixed(1) : Math.round(value)} ${['B', 'kB', 'MB', 'GB'][step]}`;
+const highlightMs = 1500;
+const highlights = new WeakMap(); // the latest animation of each node
+
+// highlight marks a node that changed ageMs ago, and fades out. If it is given a part, it colors only that part's text.
+export function highlight(node, ageMs = 0, part = null) {
+  highlights.get(node)?.cancel();
+  if (ageMs > highlightMs) return;
+  const animation = part
+    ? part.animate({color: ['var(--accent)', 'var(--quiet)']}, highlightMs)
+    : node.animate({backgroundColor: ['var(--tint)', 'transparent']}, highlightMs);
+  animation.currentTime = ageMs;
+  highlights.set(node, animation);
 }
 
-export function duration(seconds) {
-  if (seconds < 120) return `${Math.max(0, Math.round(seconds))} s`;
-  if (seconds < 5400) return `${Math.round(seconds / 60)} min`;
-  return seconds < 172800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} days`;
+// ---- Numbers as text.
+
+const integerFormat = new Intl.NumberFormat('en', {maximumFractionDigits: 0});
+export const formatNumber = n => integerFormat.format(n);
+export const plural = (n, noun) => `${formatNumber(n)} ${noun}${n === 1 ? '' : 's'}`;
+export const inWords = n => ['no', 'one', 'two', 'three', 'four', 'five', 'six', 'seven'][n] || String(n);
+
+// formatSize returns a text such as "1.5 kB".
+export function formatSize(bytes) {
+  const units = ['B', 'kB', 'MB', 'GB'];
+  let exponent = 0;
+  while (exponent < units.length - 1 && bytes >= 1000 ** (exponent + 1)) exponent++;
+  const value = bytes / 1000 ** exponent;
+  const digits = value < 10 && exponent > 0 ? value.toFixed(1) : Math.round(value);
+  return `${digits} ${units[exponent]}`;
 }
 
-// ---- Keys. A key is a string with one character per byte. So binary keys need no special treatment,
-// and < is the order of the store.
+// formatDuration returns a text such as "3 min".
+export function formatDuration(seconds) {
+  const minutes = seconds / 60;
+  const hours = seconds / 3600;
+  if (minutes < 2) return `${Math.max(0, Math.round(seconds))} s`;
+  if (minutes < 90) return `${Math.round(minutes)} min`;
+  if (hours < 48) return `${Math.round(hours)} h`;
+  return `${Math.round(hours / 24)} days`;
+}
 
-const binary = bytes => Array.from(bytes, byte => String.fromCharCode(byte)).join('');
+// ---- Keys. A key is a string with one character per byte. So binary keys need no special treatment, and the operator
+// < compares keys in the order of the store.
+
+const bytesToKey = bytes => Array.from(bytes, byte => String.fromCharCode(byte)).join('');
+const keyToBytes = key => Uint8Array.from(key, character => character.charCodeAt(0));
 const isASCII = text => /^[\0-\x7f]*$/.test(text);
-export const toKey = text => (isASCII(text) ? text : binary(new TextEncoder().encode(text)));
-export const keyOf = entry => (entry.key === undefined ? atob(entry.key_b64) : toKey(entry.key));
-export const parentsOf = key =>
-  key
-    .split('/')
-    .slice(0, -1)
-    .map((_, i, parts) => parts.slice(0, i + 1).join('/') + '/');
+const hexOf = character => character.charCodeAt(0).toString(16).padStart(2, '0');
+const escapeByte = character => `\\x${hexOf(character)}`;
 
+// toKey returns the key that consists of a text's UTF-8 bytes.
+export const toKey = text => (isASCII(text) ? text : bytesToKey(new TextEncoder().encode(text)));
+
+// keyOf returns the key of an entry in a response.
+export const keyOf = entry => (entry.key === undefined ? atob(entry.key_b64) : toKey(entry.key));
+
+// parentsOf returns a key's prefixes that end with a slash, shortest first.
+export function parentsOf(key) {
+  const segments = key.split('/').slice(0, -1);
+  return segments.map((_, i) => `${segments.slice(0, i + 1).join('/')}/`);
+}
+
+// keyText returns a key for display. Bytes that are not text are shown as \xff.
 export function keyText(key) {
-  // readable; bytes that are not text are shown as \xff
   try {
-    const text = isASCII(key)
-      ? key
-      : new TextDecoder('utf-8', {fatal: true}).decode(Uint8Array.from(key, c => c.charCodeAt(0)));
-    return text.replace(/[\0-\x1f\x7f]/g, escape);
+    const text = isASCII(key) ? key : new TextDecoder('utf-8', {fatal: true}).decode(keyToBytes(key));
+    return text.replace(/[\0-\x1f\x7f]/g, escapeByte);
   } catch {
-    return key.replace(/[^ -~]/g, escape);
+    return key.replace(/[^ -~]/g, escapeByte);
   }
 }
 
-const hexOf = c => c.charCodeAt(0).toString(16).padStart(2, '0');
-const escape = c => `\\x${hexOf(c)}`;
-
+// keyPath encodes a key for a URL. It encodes the slashes in a key such as a/../b, because browsers and curl would
+// otherwise resolve the dots.
 export function keyPath(key) {
-  // browsers and curl resolve the dots in a/../b, unless the slashes are encoded
-  const dots = /(^|\/)\.\.?(\/|$)/.test(key);
-  return key.replace(dots ? /[^\w.~-]/g : /[^\w.~/-]/g, c => `%${hexOf(c)}`);
+  const hasDotSegment = /(^|\/)\.\.?(\/|$)/.test(key);
+  const reserved = hasDotSegment ? /[^\w.~-]/g : /[^\w.~/-]/g;
+  return key.replace(reserved, character => `%${hexOf(character)}`);
 }
 
+// keyOfPath is the inverse of keyPath.
 export const keyOfPath = path => path.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
 
+// query returns a query string without the question mark. It omits undefined options.
 export function query(options) {
-  // undefined options are omitted
   return Object.entries(options)
     .filter(([, value]) => value !== undefined)
     .map(([name, value]) => `${name}=${keyPath(String(value)).replaceAll('/', '%2F')}`)
     .join('&');
 }
 
-export const address = () => home.url || location.origin;
+// ---- Commands that the user can copy.
 
-// curl returns the start of a curl command for this member, with the options for TLS and the token.
-export const curl = () =>
-  'curl' +
-  (location.protocol === 'https:' ? ' --cacert ca.pem' : '') +
-  (sessionStorage.getItem('token') ? ' -H "Authorization: Bearer $PONTOON_TOKEN"' : '');
+// memberURL returns the client URL of the member that the page uses.
+export const memberURL = () => currentMember.url || location.origin;
 
-// example returns commands that write and read a key.
-export function example(key) {
-  const url = `${address()}/v1/kv/${keyPath(key)}`;
-  return `${curl()} -X PUT -d hello ${url}\n${curl()} ${url}`;
+// curlCommand returns the start of a curl command for this member, with the options for TLS and the token.
+export function curlCommand() {
+  let command = 'curl';
+  if (location.protocol === 'https:') command += ' --cacert ca.pem';
+  if (sessionStorage.getItem('token')) command += ' -H "Authorization: Bearer $PONTOON_TOKEN"';
+  return command;
+}
+
+// curlExample returns commands that write and read a key.
+export function curlExample(key) {
+  const url = `${memberURL()}/v1/kv/${keyPath(key)}`;
+  return `${curlCommand()} -X PUT -d hello ${url}\n${curlCommand()} ${url}`;
 }
 
 // ---- Requests. They go to one member: the one that serves this page or, if that one fails, another one.
 
-// home is this member. url is empty for the one that serves the page. unavailable is the member's reason for rejecting
-// the latest watch with 503, or empty.
-export const home = {id: 0, url: '', heard: Date.now(), status: null, stale: false, unavailable: '', onToken: null};
+const requestTimeoutMs = 7000;
+const maxSilenceSeconds = 3;
 
-const silent = () => {
-  throw Object.assign(new Error('the member is not responding'), {silent: true});
+// currentMember is the member that receives the requests.
+export const currentMember = {
+  id: 0,
+  url: '', // empty for the member that serves the page
+  status: null, // its latest response to GET /v1/status
+  respondedAtMs: Date.now(),
+  isStale: false, // its data may be outdated
+  unavailableReason: '', // why it rejected the latest watch with status 503; empty if it did not
 };
 
-export async function call(path, {url = home.url, ...options} = {}) {
-  const headers = {Accept: 'application/json', ...options.headers},
-    token = sessionStorage.getItem('token');
-  if (token) headers.Authorization = `Bearer ${token}`;
-  const request = {signal: AbortSignal.timeout(7000), cache: 'no-store', ...options, headers};
-  const answer = await fetch(url + path, request).catch(silent);
-  const problem = answer.ok ? null : await answer.json().catch(() => ({}));
-  if (answer.status >= 500 && !problem.code) silent(); // sent by a proxy that cannot reach the member
-  home.heard = Date.now();
-  if (answer.ok) return answer;
-  const message = problem.detail || problem.title || answer.statusText || `status ${answer.status}`;
-  if (answer.status === 401) home.onToken(token && message);
-  throw Object.assign(new Error(message), problem, {status: answer.status});
+export const secondsSinceResponse = () => (Date.now() - currentMember.respondedAtMs) / 1000;
+
+// isSilent reports whether the member has stopped responding.
+export const isSilent = () => secondsSinceResponse() > maxSilenceSeconds;
+
+function throwNoResponse() {
+  throw Object.assign(new Error('the member is not responding'), {silent: true});
 }
 
-export const get = async (path, options) => (await call(path, options)).text().then(parse).catch(silent);
+// sendRequest sends a request, and returns a successful response. Otherwise it throws an error that has either the
+// field silent, or the status and the fields of the response's problem details. Status 401 also raises the window's
+// event 'unauthorized', whose detail is the reason why the token was rejected, or null if there was no token.
+export async function sendRequest(path, {url = currentMember.url, ...options} = {}) {
+  const headers = {Accept: 'application/json', ...options.headers};
+  const token = sessionStorage.getItem('token');
+  if (token) headers.Authorization = `Bearer ${token}`;
+  const settings = {signal: AbortSignal.timeout(requestTimeoutMs), cache: 'no-store', ...options, headers};
+  const response = await fetch(url + path, settings).catch(throwNoResponse);
+
+  const problem = response.ok ? null : await response.json().catch(() => ({}));
+  if (response.status >= 500 && !problem.code) throwNoResponse(); // sent by a proxy that cannot reach the member
+  currentMember.respondedAtMs = Date.now();
+  if (response.ok) return response;
+
+  const message = problem.detail || problem.title || response.statusText || `status ${response.status}`;
+  if (response.status === 401) dispatchEvent(new CustomEvent('unauthorized', {detail: token && message}));
+  throw Object.assign(new Error(message), problem, {status: response.status});
+}
+
+// getJSON is like sendRequest, but returns the response's JSON.
+export async function getJSON(path, options) {
+  const response = await sendRequest(path, options);
+  return response.text().then(parse).catch(throwNoResponse);
+}
 
 // parse is JSON.parse with exact member IDs. They have up to 64 bits, but a number has only 53, so longer IDs become
 // strings. The pattern cannot match inside a string, where quotes are escaped.
 function parse(json) {
-  const quoteIfLong = (field, name, id) => (Number.isSafeInteger(+id) ? field : `${name}"${id}"`);
+  const quoteIfLong = (field, name, id) => (Number.isSafeInteger(Number(id)) ? field : `${name}"${id}"`);
   return JSON.parse(json.replace(/("(?:id|leader|vote)":\s*)(\d+)/g, quoteIfLong));
 }
 
@@ -129,37 +193,43 @@ export const byID = (a, b) => Number(BigInt(a.id) - BigInt(b.id));
 // isLongID reports whether a member ID needs more space than a digit or two, as the IDs from etcd do.
 export const isLongID = id => String(id).length > 2;
 
-// explain returns the reason for a failed request, and what to do about it, as the end of a sentence.
-export const explain = error => (error.hint ? `${error.message}; ${error.hint}.` : `${error.message}.`);
+// explainError returns the reason for a failed request, and what to do about it, as the end of a sentence.
+export const explainError = error => (error.hint ? `${error.message}; ${error.hint}.` : `${error.message}.`);
 
-// list reads this member's data without asking the leader. Newer changes arrive with the watch.
-export const list = options => get(`/v1/kv?${query({...options, consistency: 'stale'})}`);
+// listKeys reads this member's data without asking the leader. Newer changes arrive with the watch.
+export const listKeys = options => getJSON(`/v1/kv?${query({...options, consistency: 'stale'})}`);
 
-// entries reads the entries from the first to the last key, or only the first.
-export const entries = async (first, last = first) => (await list({start: first, end: `${last}\0`})).items;
+// readEntries reads the entries from the first to the last key, or only the first.
+export async function readEntries(first, last = first) {
+  const page = await listKeys({start: first, end: `${last}\0`});
+  return page.items;
+}
 
-// once returns an Idempotency-Key, so that the browser can repeat a request safely.
-export const once = () => ({'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-')});
+// idempotencyHeader returns an Idempotency-Key, so that the browser can repeat a request safely.
+export const idempotencyHeader = () => ({'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-')});
 
-export function write(method, key, {body, options = '', headers} = {}) {
-  return call(`/v1/kv/${keyPath(key)}${options}`, {
+// writeKey sends an idempotent request for a key. options is a query string, including the question mark.
+export function writeKey(method, key, {body, options = '', headers} = {}) {
+  return sendRequest(`/v1/kv/${keyPath(key)}${options}`, {
     method,
     body,
-    headers: {...once(), ...headers},
+    headers: {...idempotencyHeader(), ...headers},
   });
 }
 
 // watch calls onMessage for each message of a watch, until the watch ends or is aborted.
 export async function watch(options, signal, onMessage) {
-  const answer = await call(`/v1/watch?${options}`, {signal}).catch(error => {
-    if (error.status === 503) home.unavailable = error.message;
+  const response = await sendRequest(`/v1/watch?${options}`, {signal}).catch(error => {
+    if (error.status === 503) currentMember.unavailableReason = error.message;
     throw error;
   });
-  home.unavailable = '';
-  const stream = answer.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = '', part = await stream.read(); !part.done; part = await stream.read()) {
-    const lines = (rest + part.value).split('\n');
-    rest = lines.pop();
+  currentMember.unavailableReason = '';
+
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let partialLine = '';
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+    const lines = (partialLine + chunk.value).split('\n');
+    partialLine = lines.pop();
     for (const line of lines) onMessage(JSON.parse(line));
   }
 }

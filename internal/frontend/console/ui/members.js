@@ -1,111 +1,201 @@
 // What this page knows about the members. The member that serves it queries the others (GET /v1/status?member=2).
 
-import {byID, call, get, home, inWords} from './lib.js';
+import {byID, currentMember, getJSON, inWords, sendRequest} from './lib.js';
 
-export const views = new Map(); // member ID → {status, at, again}: its last status, when it arrived, and when to retry
-export const clients = new Map(); // member ID → its client URL, if known
-export const addresses = new Map(); // member ID → host and port of its peer URL, which identify it if its ID changes
-export const names = new Map(); // member ID → its name from etcd's settings, if it has one
-let settled = 0; // the last term in which this page has seen a leader
-const maxPollGap = 5000; // in milliseconds
+const electionRetryDelayMs = 300; // how long a member that does not respond is skipped during an election
+const retryDelayMs = 3000; // how long it is skipped otherwise
+const maxPollGapMs = 5000; // a longer time between two polls means that the polling was interrupted
+const maxStatusAgeMs = 2500; // how long a status proves that its member is up
+const probeTimeoutMs = 2000;
+
+// polls maps a member ID to the result of polling that member, an object with these fields:
+//   - status is the member's latest status. It is missing if the member has not responded since the polling resumed.
+//   - receivedAt is the time at which that status arrived.
+//   - retryAt is the earliest time for the next request. It is present only if the latest request failed.
+export const polls = new Map();
+
+// clientURLs maps a member ID to the member's client URL, if that is known.
+export const clientURLs = new Map();
+
+// addresses maps a member ID to the host and port of the member's peer URL, which identify it if its ID changes.
+export const addresses = new Map();
+
+// customNames maps a member ID to the member's name from etcd's settings, if it has one.
+export const customNames = new Map();
+
+// lastTermWithLeader is the latest term in which this page has seen a leader.
+let lastTermWithLeader = 0;
 
 // memberName returns a member's name, or its ID if it has none. The commands do the same, in internal/cli/names.go.
-export const memberName = id => names.get(id) ?? String(id);
+export const memberName = id => customNames.get(id) ?? String(id);
 
-export async function observe(closely) {
-  // closely: query all members
-  const status = await get('/v1/status');
-  Object.assign(home, {id: status.id, status});
-  views.set(status.id, {status, at: Date.now()});
-  const electing = !status.leader || status.term !== settled;
-  if (closely || electing) await Promise.all(status.peers.map(peer => askPeer(peer.id, electing ? 300 : 3000)));
-  if (status.leader) settled = status.term;
+// pollMembers reads the status of the member that this page uses. It also polls the other members if includePeers is
+// true, and during an election.
+export async function pollMembers(includePeers) {
+  const status = await getJSON('/v1/status');
+  currentMember.id = status.id;
+  currentMember.status = status;
+  polls.set(status.id, {status, receivedAt: Date.now()});
+
+  const isElecting = !status.leader || status.term !== lastTermWithLeader;
+  if (includePeers || isElecting) {
+    const delayMs = isElecting ? electionRetryDelayMs : retryDelayMs;
+    await Promise.all(status.peers.map(peer => pollPeer(peer.id, delayMs)));
+  }
+  if (status.leader) lastTermWithLeader = status.term;
 }
 
-async function askPeer(id, delay) {
-  const old = views.get(id);
-  if (old?.again > Date.now()) return;
-  // After a gap in the polling, the old status says nothing about when the member failed, or about its log at that time.
-  const isContinuous = Date.now() - (old?.again ?? old?.at) < maxPollGap;
-  const kept = isContinuous ? old : {};
-  const status = await get(`/v1/status?member=${id}`).catch(() => null);
-  views.set(id, status ? {status, at: Date.now()} : {...kept, again: Date.now() + delay});
+// pollPeer reads the status of another member. If the request fails, the member is skipped for delayMs.
+async function pollPeer(id, delayMs) {
+  const previous = polls.get(id);
+  if (previous?.retryAt > Date.now()) return;
+  const isContinuous = Date.now() - (previous?.retryAt ?? previous?.receivedAt) < maxPollGapMs;
+  const status = await getJSON(`/v1/status?member=${id}`).catch(() => null);
+  if (status) {
+    polls.set(id, {status, receivedAt: Date.now()});
+    return;
+  }
+  // After a gap in the polling, the old status says nothing about when the member failed, or about its log then.
+  const kept = isContinuous ? previous : {};
+  polls.set(id, {...kept, retryAt: Date.now() + delayMs});
 }
 
-// switchMember sends the requests of this page to another member from now on. probe is the path to test each member
-// with. It returns null if no member passes.
-export async function switchMember(probe) {
-  for (const url of [...otherMembers().map(([, url]) => url), '']) {
-    const options = {url, signal: AbortSignal.timeout(2000)};
-    const status = await call(probe, options)
-      .then(() => get('/v1/status', options))
+// knownStatuses returns the latest status of each member that has one, even if the member no longer responds.
+export const knownStatuses = () => [...polls.values()].map(poll => poll.status).filter(Boolean);
+
+// findLeader returns the leader's status, or undefined if no status is a leader's. A former leader needs a moment to
+// notice the new one, so the highest term counts.
+export function findLeader(statuses) {
+  const leaders = statuses.filter(status => status.role === 'leader');
+  return leaders.sort((a, b) => b.term - a.term)[0];
+}
+
+// switchMember sends the requests of this page to another member from now on. It tests each member with a request for
+// probePath, and returns currentMember, or null if no member passes.
+export async function switchMember(probePath) {
+  const otherURLs = otherMembers().map(([, url]) => url);
+  // The empty URL stands for the member that serves this page.
+  for (const url of [...otherURLs, '']) {
+    const options = {url, signal: AbortSignal.timeout(probeTimeoutMs)};
+    const status = await sendRequest(probePath, options)
+      .then(() => getJSON('/v1/status', options))
       .catch(() => null);
-    if (status) return Object.assign(home, {id: status.id, url, status, unavailable: ''});
+    if (!status) continue;
+    currentMember.id = status.id;
+    currentMember.url = url;
+    currentMember.status = status;
+    currentMember.unavailableReason = '';
+    return currentMember;
   }
   return null;
 }
 
-// otherMembers returns the IDs and client URLs, those of members that are up first.
-export const otherMembers = () =>
-  [...clients].filter(([id, url]) => url && id !== home.id).sort(([a], [b]) => isUp(b) - isUp(a));
+// otherMembers returns [ID, client URL] for each member other than the one in use. Members that are up come first.
+export function otherMembers() {
+  const others = [...clientURLs].filter(([id, url]) => url && id !== currentMember.id);
+  return others.sort(([a], [b]) => isUp(b) - isUp(a));
+}
 
-export async function learnClients() {
-  const all = (await get('/v1/members')).members;
-  clients.clear();
-  for (const {id, name, client_url, peer_urls} of all) {
-    if (name && name !== `pontoon-${id}`) names.set(id, name);
-    else names.delete(id);
-    clients.set(id, client_url?.replace(/\/$/, ''));
+// loadMemberTable reads the member table, and updates clientURLs, addresses and customNames.
+export async function loadMemberTable() {
+  const table = await getJSON('/v1/members');
+  clientURLs.clear();
+  for (const {id, name, client_url, peer_urls} of table.members) {
+    if (name && name !== `pontoon-${id}`) {
+      customNames.set(id, name);
+    } else {
+      customNames.delete(id);
+    }
+    clientURLs.set(id, client_url?.replace(/\/$/, ''));
     addresses.set(id, peer_urls[0].replace(/^https?:\/\//, ''));
   }
 }
 
-export const members = () =>
-  !home.status
-    ? []
-    : [
-        ...home.status.peers,
-        {id: home.id, role: home.status.role === 'learner' ? 'learner' : 'voter', active: true},
-      ].sort(byID);
-export const isUp = id =>
-  members().some(member => member.id === id && member.active) || Date.now() - views.get(id)?.at < 2500;
-
-export function summarise() {
-  const voters = members().filter(member => member.role === 'voter'),
-    up = voters.filter(member => isUp(member.id));
-  const {leader = 0, term = 0} = home.status || {},
-    quorum = Math.floor(voters.length / 2) + 1;
-  return {voters, up, quorum, leader, term, spare: up.length - quorum};
+// members returns all members according to the one in use, ordered by ID. Each has at least an id, a role ('voter' or
+// 'learner') and active, which is true if the member in use reaches it.
+export function members() {
+  if (!currentMember.status) return [];
+  const role = currentMember.status.role === 'learner' ? 'learner' : 'voter';
+  return [...currentMember.status.peers, {id: currentMember.id, role, active: true}].sort(byID);
 }
 
-export function verdict({voters, up, quorum, leader, spare}) {
-  const all = up.length === voters.length;
-  if (voters.length === 1)
+// isUp reports whether the member in use reaches a member, or that member's status has just arrived.
+export function isUp(id) {
+  if (members().some(member => member.id === id && member.active)) return true;
+  return Date.now() - polls.get(id)?.receivedAt < maxStatusAgeMs;
+}
+
+// quorumOf returns how many of voterCount voters are a majority.
+export const quorumOf = voterCount => Math.floor(voterCount / 2) + 1;
+
+// summarizeCluster returns a summary of the cluster's state.
+export function summarizeCluster() {
+  const voters = members().filter(member => member.role === 'voter');
+  const votersUp = voters.filter(member => isUp(member.id));
+  const quorum = quorumOf(voters.length);
+  const {leader = 0, term = 0} = currentMember.status || {};
+  return {
+    voters,
+    votersUp,
+    quorum,
+    leader, // the leader's ID, or zero if there is no leader
+    term,
+    toleratedFailures: votersUp.length - quorum, // how many more voters can fail; negative without a majority
+  };
+}
+
+// describeCluster returns two texts for a summary: the state of the cluster, and what that state means for clients.
+export function describeCluster(summary) {
+  if (summary.voters.length === 1) {
     return [
       'Single-member cluster',
       'Acknowledged writes are safe as long as its disk works. A cluster of three members survives the failure of one.',
     ];
-  if (up.length < quorum)
-    return [
-      `No majority: member ${memberName(home.id)} reaches ${up.length > 1 ? inWords(up.length - 1) : 'none'} ` +
-        `of the other ${inWords(voters.length - 1)}`,
-      `Writes fail until ${inWords(quorum - up.length)} more ${quorum - up.length === 1 ? 'is' : 'are'} up. ` +
-        'Reads fail too, unless they ask for stale data. No acknowledged write is lost.',
-    ];
-  if (!leader)
+  }
+  if (summary.votersUp.length < summary.quorum) return describeLostMajority(summary);
+  if (!summary.leader) {
     return [
       'The members are electing a leader',
       'Writes wait for the new leader, usually for less than a second. Reads wait, too.',
     ];
-  const count = all
-    ? `${voters.length === 2 ? 'Both' : `All ${inWords(up.length)}`} members are up`
-    : `${up.length} of ${voters.length} members ${up.length === 1 ? 'is' : 'are'} up`;
+  }
   return [
-    `${count}; member ${memberName(leader)} is the leader`,
-    spare
-      ? `The cluster survives the failure of ${spare === 1 ? 'one member' : `${inWords(spare)} members`}. ` +
-        'If the leader fails, writes are delayed by up to about a second.'
-      : `If one ${all ? '' : 'more '}fails, writes stop until a majority is up again. ` +
-        'Reads fail too, unless they ask for stale data. No acknowledged write will be lost.',
+    `${describeVotersUp(summary)}; member ${memberName(summary.leader)} is the leader`,
+    describeFaultTolerance(summary),
   ];
 }
+
+function describeLostMajority({voters, votersUp, quorum}) {
+  const reached = votersUp.length > 1 ? inWords(votersUp.length - 1) : 'none';
+  const missing = quorum - votersUp.length;
+  return [
+    `No majority: member ${memberName(currentMember.id)} reaches ${reached} of the other ${inWords(voters.length - 1)}`,
+    `Writes fail until ${inWords(missing)} more ${isOrAre(missing)} up. ` +
+      'Reads fail too, unless they ask for stale data. No acknowledged write is lost.',
+  ];
+}
+
+function describeVotersUp({voters, votersUp}) {
+  if (votersUp.length < voters.length) {
+    return `${votersUp.length} of ${voters.length} members ${isOrAre(votersUp.length)} up`;
+  }
+  if (voters.length === 2) return 'Both members are up';
+  return `All ${inWords(votersUp.length)} members are up`;
+}
+
+function describeFaultTolerance({voters, votersUp, toleratedFailures}) {
+  if (toleratedFailures) {
+    const tolerated = toleratedFailures === 1 ? 'one member' : `${inWords(toleratedFailures)} members`;
+    return (
+      `The cluster survives the failure of ${tolerated}. ` +
+      'If the leader fails, writes are delayed by up to about a second.'
+    );
+  }
+  const subject = votersUp.length === voters.length ? 'one' : 'one more';
+  return (
+    `If ${subject} fails, writes stop until a majority is up again. ` +
+    'Reads fail too, unless they ask for stale data. No acknowledged write will be lost.'
+  );
+}
+
+const isOrAre = count => (count === 1 ? 'is' : 'are');

@@ -1,14 +1,17 @@
 // The text of an undo's plan, and of its result. The wording follows pontoon undo, in internal/cli/undo.go.
 
-import {authorOf, changeOf, effectOf, nameOf, periodOf} from './actions.js';
-import {brokenJSON, diff} from './formats.js';
+import {authorOf, effectOf, nameOf, periodOf, revisionsOf} from './actions.js';
+import {brokenJSONReason, diff} from './formats.js';
 import {el, keyOf, keyText, parentsOf, plural, toKey} from './lib.js';
 import {localTime} from './times.js';
 
-const shownKeys = 5; // of each group
-const shownFolders = 10; // of each group
+// These limits apply to each group of a plan.
+const maxShownKeys = 5;
+const maxShownFolders = 10;
 
-const groups = {
+// groupHeadings has a function for each group of keys in a plan. The function takes a count such as "3 keys", and
+// returns the group's heading.
+const groupHeadings = {
   create: keys => `Create ${keys}`,
   overwrite: keys => `Overwrite ${keys}`,
   delete: keys => `Delete ${keys}`,
@@ -16,8 +19,10 @@ const groups = {
   leased: keys => `Skip ${keys} with a lease, which only the owner can recreate`,
 };
 
+// changesKeys reports whether applying a plan would change any key.
 export const changesKeys = plan => plan.create.count + plan.overwrite.count + plan.delete.count > 0;
 
+// warning returns a paragraph that stands out.
 export const warning = text => el('p', {className: 'warning'}, text);
 
 // describePlan returns the elements that show a plan for a change or a backup.
@@ -30,15 +35,15 @@ export function describePlan(plan) {
 
 // describeTotals summarizes a plan with several groups, because the values of the first may fill the screen.
 function describeTotals(plan) {
-  const used = Object.keys(groups).filter(group => plan[group].count > 0);
-  const sentences = used.map(group => `${groups[group](plural(plan[group].count, 'key'))}.`);
-  return used.length > 1 ? [el('p', {}, sentences.join(' '))] : [];
+  const groups = Object.keys(groupHeadings).filter(group => plan[group].count > 0);
+  const sentences = groups.map(group => `${groupHeadings[group](plural(plan[group].count, 'key'))}.`);
+  return groups.length > 1 ? [el('p', {}, sentences.join(' '))] : [];
 }
 
 // describeKeys returns the groups of keys in a plan, with the differences from their current values.
 export function describeKeys(plan) {
   const values = new Map(plan.values?.map(value => [toKey(value.key), value]));
-  return Object.entries(groups).flatMap(([group, heading]) => describeGroup(plan[group], heading, values));
+  return Object.entries(groupHeadings).flatMap(([group, heading]) => describeGroup(plan[group], heading, values));
 }
 
 // describeCandidates returns a button for each delete that the user may have meant. It calls select with its action.
@@ -47,12 +52,13 @@ export function describeCandidates({candidates, candidate_count}, select) {
     el('h3', {}, `${plural(candidate_count, 'delete')} can be undone. Select a delete to see its plan.`),
     el('p', {className: 'quiet'}, 'To revert overwritten values instead, select that change above.'),
   ];
-  if (candidate_count > candidates.length)
+  if (candidate_count > candidates.length) {
     parts.push(el('p', {className: 'quiet'}, 'These are the largest and the newest. For others, use pontoon history.'));
+  }
   for (const action of candidates.toSorted((a, b) => b.deleted - a.deleted)) {
-    const what = el('span', {}, effectOf(action) + nameOf(action));
+    const summary = el('span', {}, effectOf(action) + nameOf(action));
     const facts = el('small', {}, `${periodOf(action)}, by ${authorOf(action)}`);
-    parts.push(el('button', {type: 'button', className: 'candidate', onclick: () => select(action)}, what, facts));
+    parts.push(el('button', {type: 'button', className: 'candidate', onclick: () => select(action)}, summary, facts));
   }
   return parts;
 }
@@ -65,10 +71,11 @@ export function describeCandidateBackup(time, select) {
   ];
 }
 
+// describeChange returns the title of a plan that undoes an action.
 function describeChange(action) {
-  const hasAuthor = action.by || action.expired; // a range may have several
+  const hasAuthor = action.by || action.expired; // a range of revisions may have several authors
   const author = hasAuthor ? [', by ', el('bdi', {}, authorOf(action))] : [];
-  return el('p', {}, `Undo revision ${changeOf(action)} (${localTime(action.time)}`, ...author, '):');
+  return el('p', {}, `Undo revision ${revisionsOf(action)} (${localTime(action.time)}`, ...author, '):');
 }
 
 // describeBackup says why a plan uses a backup, and what the backup lacks.
@@ -79,31 +86,33 @@ function describeBackup({revision, time, backup}) {
   const text = `${reason} Using the backup of ${localTime(time)} (revision ${revision}).`;
   if (backup.lost_until_revision === revision) return text; // the backup has exactly the requested state
 
-  const lost = backup.lost_until
+  const lostRange = backup.lost_until
     ? `${localTime(time)} and ${localTime(backup.lost_until)}`
     : `revisions ${revision} and ${backup.lost_until_revision}`;
-  return `${text} Changes between ${lost} cannot be recovered.`;
+  return `${text} Changes between ${lostRange} cannot be recovered.`;
 }
 
+// describeGroup returns a group's heading and its first keys. values maps keys to the items of the plan's values.
 function describeGroup({count, items = []}, heading, values) {
   if (!count) return [];
-  const keys = items.slice(0, shownKeys).map(keyOf);
+  const shownKeys = items.slice(0, maxShownKeys).map(keyOf);
+  const omittedCount = count - shownKeys.length;
   const parts = [el('h3', {}, heading(plural(count, 'key')))];
-  if (count > keys.length) parts.push(describeFolders(items.map(keyOf), count));
-  for (const key of keys) {
+  if (omittedCount > 0) parts.push(describeFolders(items.map(keyOf), count));
+  for (const key of shownKeys) {
     parts.push(el('p', {className: 'key'}, keyText(key)));
     if (values.has(key)) parts.push(describeValue(values.get(key)));
   }
-  if (count > keys.length) parts.push(el('p', {className: 'quiet'}, `and ${plural(count - keys.length, 'more key')}`));
+  if (omittedCount > 0) parts.push(el('p', {className: 'quiet'}, `and ${plural(omittedCount, 'more key')}`));
   return parts;
 }
 
 // describeFolders counts a group's keys by folder, because the first keys alone would not show that a plan also
 // includes another application's folder. keys are the group's first keys, in order, and count is the size of the group.
 function describeFolders(keys, count) {
-  const folders = [...countByFolder(keys)].slice(0, shownFolders);
-  const lines = folders.map(([folder, n]) => `${plural(n, 'key')} ${folder}`);
-  const counted = folders.reduce((sum, [, n]) => sum + n, 0);
+  const folders = [...countByFolder(keys)].slice(0, maxShownFolders);
+  const lines = folders.map(([place, keyCount]) => `${plural(keyCount, 'key')} ${place}`);
+  const counted = folders.reduce((sum, [, keyCount]) => sum + keyCount, 0);
   if (counted < count) lines.push(`${plural(count - counted, 'more key')}, which may be in other folders`);
   return el('ul', {className: 'folders'}, ...lines.map(line => el('li', {}, line)));
 }
@@ -122,18 +131,19 @@ function countByFolder(keys) {
   return counts;
 }
 
-// versionsOf returns the current and the restored entry for an item of a plan's values. A missing one is null.
+// versionsOf returns the current and the restored entry for an item of a plan's values. A missing entry is null.
 function versionsOf(item) {
   const entryOf = (value, value_b64) => (value === undefined && !value_b64 ? null : {value, value_b64});
   return [entryOf(item.current, item.current_b64), entryOf(item.restored, item.restored_b64)];
 }
 
+// describeValue returns the differences between the current and the restored value of a key.
 const describeValue = item => el('div', {className: 'diff'}, ...diff(...versionsOf(item)));
 
 // describeBrokenJSON warns about each of the plan's values that replaces valid JSON with invalid JSON.
 function describeBrokenJSON({values = []}) {
   return values.flatMap(item => {
-    const reason = brokenJSON(...versionsOf(item));
+    const reason = brokenJSONReason(...versionsOf(item));
     return reason ? [warning(`${keyText(toKey(item.key))} will no longer be valid JSON: ${reason}`)] : [];
   });
 }

@@ -1,71 +1,76 @@
 // The list of recent changes, with one row for each action. It fills the right pane while no key is selected.
 
-import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './actions.js';
-import {$, el, explain, home, keyPath, setText, toKey} from './lib.js';
+import {authorOf, effectOf, listActions, nameOf, periodOf, revisionsOf} from './actions.js';
+import {$, currentMember, el, explainError, keyPath, setText, toKey} from './lib.js';
 import {mayWrite, mayWriteSome} from './rights.js';
 import {localTime} from './times.js';
 import {undoChange} from './undo.js';
 
-const limit = 50; // rows
+const maxRows = 50;
 
-// A request may make the member read its whole history. So the pause after a request is at least minPause milliseconds,
-// and at least pauseFactor times as long as the request took.
-const minPause = 2000;
+// A request may make the member read its whole history. So the pause after a request is at least minPauseMs, and at
+// least pauseFactor times as long as the request took.
+const minPauseMs = 2000;
 const pauseFactor = 10;
 
-const rows = new Map(); // first revision of an action → its row
+const rows = new Map(); // maps the first revision of an action to its row
 const state = {
-  loading: false,
-  notBefore: 0, // the end of the pause
-  version: '', // that the rows show
+  loading: false, // whether a request is in progress
+  pauseEndMs: 0, // the time of performance.now() before which no request is sent
+  shownVersion: '', // the result of currentVersion when the rows were requested
 };
 
 const onlyDeletes = () => $('only-deletes').checked;
-const isCovered = () => document.querySelector('dialog[open]') !== null;
-const isVisible = () => !document.hidden && $('recent').offsetParent !== null && !isCovered();
+const isDialogOpen = () => document.querySelector('dialog[open]') !== null;
+const isVisible = () => !document.hidden && $('recent').offsetParent !== null && !isDialogOpen();
 
-// currentVersion changes whenever the rows may change. It includes the date because the rows say "today".
+// currentVersion returns a string that changes whenever the rows may change. It includes the date because the rows
+// say "today".
 function currentVersion() {
-  const {id, revision, history} = home.status;
+  const {id, revision, history} = currentMember.status;
   return [onlyDeletes(), id, revision, history?.since, new Date().toDateString()].join();
 }
 
 // updateRecent loads the list if it is visible and outdated, and the pause has ended.
 export async function updateRecent() {
-  if (!home.status || state.loading || !isVisible()) return;
-  if (currentVersion() === state.version || performance.now() < state.notBefore) return;
+  if (!currentMember.status || state.loading || !isVisible()) return;
+  if (currentVersion() === state.shownVersion || performance.now() < state.pauseEndMs) return;
 
   state.loading = true;
-  const start = performance.now();
-  const pauseAfterWork = () => Math.max(minPause, pauseFactor * (performance.now() - start));
-  let pause = 0;
+  const startMs = performance.now();
+  let pauseMs = 0;
   try {
-    if (await load()) pause = pauseAfterWork();
+    if (await load()) pauseMs = pauseAfterRequestMs(startMs);
   } catch (error) {
-    setText($('recent-error'), `Could not load the changes: ${explain(error)} This page keeps trying.`);
-    pause = error.silent ? pauseAfterWork() : minPause; // a member that rejects the request has not read its history
+    setText($('recent-error'), `Could not load the changes: ${explainError(error)} This page keeps trying.`);
+    // A member that rejects the request has not read its history.
+    pauseMs = error.silent ? pauseAfterRequestMs(startMs) : minPauseMs;
   }
-  state.notBefore = performance.now() + pause;
+  state.pauseEndMs = performance.now() + pauseMs;
   state.loading = false;
 }
+
+// pauseAfterRequestMs returns the pause after a request that began at startMs and has just ended.
+const pauseAfterRequestMs = startMs => Math.max(minPauseMs, pauseFactor * (performance.now() - startMs));
 
 // load loads and draws the list. It returns false if the response is no longer wanted.
 async function load() {
   const version = currentVersion();
-  const member = home.id;
-  const deletes = onlyDeletes();
-  const isWanted = () => isVisible() && member === home.id && deletes === onlyDeletes();
-  const list = await listActions({events: deletes ? 'delete' : undefined, limit}, isWanted);
-  if (!list || deletes !== onlyDeletes()) return false;
+  const memberID = currentMember.id;
+  const wantsOnlyDeletes = onlyDeletes();
+  const isSameFilter = () => wantsOnlyDeletes === onlyDeletes();
+  const isWanted = () => isVisible() && memberID === currentMember.id && isSameFilter();
+  const list = await listActions({events: wantsOnlyDeletes ? 'delete' : undefined, limit: maxRows}, isWanted);
+  if (!list || !isSameFilter()) return false;
   draw(list);
-  state.version = version;
+  state.shownVersion = version;
   return true;
 }
 
-// updateNow skips the pause, because the user is waiting for the result.
+// updateNow loads the list without waiting for the pause to end, because the user is waiting for the result.
 function updateNow() {
-  state.version = '';
-  state.notBefore = 0;
+  state.shownVersion = '';
+  state.pauseEndMs = 0;
   updateRecent();
 }
 
@@ -81,13 +86,17 @@ function draw({items, since}) {
   setText($('recent-note'), `${describeEnd(items.length, since)} Keys with leases, such as locks, are not listed.`);
 }
 
+// describeEnd returns the sentence below a list of count rows. since is the start of the history, if it is known.
 function describeEnd(count, since) {
-  if (count === limit) return 'Older changes are not shown. To find them, use pontoon history.';
-  const what = `${count ? 'other ' : ''}${onlyDeletes() ? 'deletes' : 'changes'}`;
-  return `The history has no ${what}${since ? ` since ${localTime(since)}` : ''}.`;
+  if (count === maxRows) return 'Older changes are not shown. To find them, use pontoon history.';
+  const other = count ? 'other ' : '';
+  const kind = onlyDeletes() ? 'deletes' : 'changes';
+  const period = since ? ` since ${localTime(since)}` : '';
+  return `The history has no ${other}${kind}${period}.`;
 }
 
-// drawRows leaves the remaining rows in place, so that they keep the focus and a click on them is not lost.
+// drawRows shows one row for each action. It leaves existing rows in place, so that they keep the focus and a click on
+// them is not lost.
 function drawRows(actions) {
   const wanted = new Set(actions.map(action => action.first_revision));
   for (const [revision, row] of rows) {
@@ -106,22 +115,24 @@ function drawRows(actions) {
   }
 }
 
+// newRow returns an empty row for fillRow.
 function newRow() {
-  const what = el('p', {}, el('span'), el('a', {className: 'key'}));
+  const summary = el('p', {}, el('span'), el('a', {className: 'key'}));
   const facts = el('p', {className: 'quiet'}, el('span'), el('span'), el('span'));
-  return el('li', {}, el('div', {}, what, facts), el('button', {}, 'Undo'));
+  return el('li', {}, el('div', {}, summary, facts), el('button', {}, 'Undo'));
 }
 
+// fillRow shows an action in a row.
 function fillRow(row, action) {
   const [effect, name, time, author, revision] = row.querySelectorAll('span, a');
   setText(effect, effectOf(action));
   setText(name, nameOf(action));
   setText(time, periodOf(action));
   setText(author, `by ${authorOf(action)}`);
-  setText(revision, `revision ${changeOf(action)}`);
+  setText(revision, `revision ${revisionsOf(action)}`);
 
-  const isExact = action.key && !action.key.includes('\ufffd'); // the member replaces bytes that are not text
-  if (isExact) name.href = `#keys/${keyPath(toKey(action.key))}`;
+  const isExactKey = action.key && !action.key.includes('\ufffd'); // the member replaces bytes that are not text
+  if (isExactKey) name.href = `#keys/${keyPath(toKey(action.key))}`;
   else name.removeAttribute('href');
 
   const button = row.querySelector('button');

@@ -1,34 +1,68 @@
 // What the token of this page may do (GET /v1/whoami).
 
-import {get, keyText, toKey} from './lib.js';
+import {getJSON, keyText, toKey} from './lib.js';
 
-export const rights = {grants: [{prefix: '', access: 'write'}], cluster: true, tokens: true};
+const maxListedPrefixes = 3;
 
-// scopes are the prefixes that the token can read, in order; [''] if it can read all keys.
+// rights allows everything until learnRights has finished.
+export const rights = {
+  name: undefined, // the token's name
+  grants: [{prefix: '', access: 'write'}], // access is 'read' or 'write', which includes reading
+  cluster: true, // whether the token may change the members and the leader
+  tokens: true, // whether the token may manage tokens
+};
+
+// scopes are the prefixes that the token can read, in order. None of them starts with another one, so scopes is ['']
+// if the token can read all keys.
 export let scopes = [''];
 
-export async function learnRights() {
-  Object.assign(rights, await get('/v1/whoami'));
+// loadRights reads the token's rights, and updates rights and scopes.
+export async function loadRights() {
+  Object.assign(rights, await getJSON('/v1/whoami'));
   const prefixes = [...new Set(rights.grants.map(grant => toKey(grant.prefix)))].sort();
-  scopes = prefixes.filter(prefix => !prefixes.some(other => other !== prefix && prefix.startsWith(other)));
+  const isInsideAnother = prefix => prefixes.some(other => other !== prefix && prefix.startsWith(other));
+  scopes = prefixes.filter(prefix => !isInsideAnother(prefix));
 }
 
+// scopeOf returns the scope that contains a key, or undefined if the token cannot read the key.
 export const scopeOf = key => scopes.find(scope => key.startsWith(scope));
-export const seesAll = () => scopes[0] === '';
+
+// mayReadAll reports whether the token can read all keys.
+export const mayReadAll = () => scopes[0] === '';
+
+// mayRead reports whether the token can read a key.
 export const mayRead = key => scopeOf(key) !== undefined;
 
-const writable = () => rights.grants.filter(grant => grant.access === 'write').map(grant => toKey(grant.prefix));
-export const mayWrite = key => writable().some(prefix => key.startsWith(prefix));
-export const mayWriteSome = prefix => mayWrite(prefix) || writable().some(inner => inner.startsWith(prefix));
-export const isReadOnly = () => !writable().length;
+function writablePrefixes() {
+  return rights.grants.filter(grant => grant.access === 'write').map(grant => toKey(grant.prefix));
+}
+
+// mayWrite reports whether the token can write a key, and therefore also all keys that start with it.
+export const mayWrite = key => writablePrefixes().some(prefix => key.startsWith(prefix));
+
+// mayWriteSome reports whether the token can write at least some of the keys that start with prefix.
+export const mayWriteSome = prefix => mayWrite(prefix) || writablePrefixes().some(inner => inner.startsWith(prefix));
+
+// isReadOnly reports whether the token cannot write any keys.
+export const isReadOnly = () => !writablePrefixes().length;
 
 // suggestedPrefix returns a prefix for new keys and examples: one that the token can write, or at least read.
-export const suggestedPrefix = () => writable()[0] ?? scopes[0] ?? '';
+export const suggestedPrefix = () => writablePrefixes()[0] ?? scopes[0] ?? '';
+
+// exampleKey returns the key to use in examples.
 export const exampleKey = () => `${suggestedPrefix()}my-key`;
 
-export function scopeText() {
+// describeScopes returns a sentence, without its period, that says which keys the token can read and write.
+export function describeScopes() {
   if (!scopes.length) return 'This token cannot read any keys';
-  const names = prefixes => (prefixes.length > 3 ? `${prefixes.length} prefixes` : prefixes.map(keyText).join(', '));
-  if (scopes.every(mayWrite)) return `This token can read and write ${names(scopes)}`;
-  return `This token can read ${names(scopes)}${isReadOnly() ? '' : ` (and write ${names(writable())})`}`;
+  const readable = listPrefixes(scopes);
+  if (scopes.every(mayWrite)) return `This token can read and write ${readable}`;
+  if (isReadOnly()) return `This token can read ${readable}`;
+  return `This token can read ${readable} (and write ${listPrefixes(writablePrefixes())})`;
+}
+
+// listPrefixes returns the prefixes as text, or only their number if there are many.
+function listPrefixes(prefixes) {
+  if (prefixes.length > maxListedPrefixes) return `${prefixes.length} prefixes`;
+  return prefixes.map(keyText).join(', ');
 }

@@ -3,10 +3,10 @@
 // A request is a URL-encoded query for /v1/undo. The request that undoes an action comes from the member, and is never
 // decoded on its way back, because its keys can be binary.
 
-import {authorOf, changeOf, effectOf, listActions, nameOf, periodOf} from './actions.js';
+import {authorOf, effectOf, listActions, nameOf, periodOf, revisionsOf} from './actions.js';
 import {describeCommand} from './command.js';
 import {ask, field} from './dialog.js';
-import {$, el, explain, get, keyPath, keyText, once, parentsOf, query} from './lib.js';
+import {$, el, explainError, getJSON, idempotencyHeader, keyPath, keyText, parentsOf, query} from './lib.js';
 import {interruptLongRead, longRead} from './longread.js';
 import {
   changesKeys,
@@ -20,55 +20,72 @@ import {
 import {mayWrite} from './rights.js';
 import {formatTime, localTime} from './times.js';
 
+const maxListedVersions = 20; // how many versions of a key the dialog offers to undo
+const unknownBackup = 'BACKUP'; // stands for a backup's name in a command
+
 // undoChange offers the undo that a request describes. It reports whether the undo was applied.
 export const undoChange = request => new UndoDialog({fields: [], read: () => ({request})}).run();
 
 // undoKeys offers to undo a change of {key} or {prefix}, or of a folder above it, which may no longer exist.
 export const undoKeys = target => new UndoDialog(new ChangePicker(target)).run();
 
+// pathOf returns the key of a {key}, or the prefix of a {prefix}.
+const pathOf = target => target.key ?? target.prefix;
+
 // ChangePicker has the fields in which the user selects keys, and one of their changes.
 class ChangePicker {
-  what = el('select', {id: 'undo-what', onchange: () => this.when.replaceChildren()});
-  when = el('select', {id: 'undo-when'}); // the values are requests, except that the first is empty
-  fields = [field('Key or folder', this.what), field('Change', this.when)];
+  // Choosing other keys empties changeSelect, so that read loads their changes.
+  targetSelect = el('select', {id: 'undo-what', onchange: () => this.changeSelect.replaceChildren()});
+  changeSelect = el('select', {id: 'undo-when'}); // the values are requests, except that the first is empty
+  fields = [field('Key or folder', this.targetSelect), field('Change', this.changeSelect)];
+  targets; // the {key} or {prefix} for each option of targetSelect
 
   constructor(target) {
-    const folders = parentsOf(target.key ?? target.prefix).filter(prefix => prefix !== target.prefix);
-    const writable = folders.filter(mayWrite).reverse();
-    this.targets = [target, ...writable.map(prefix => ({prefix}))];
-    this.what.append(...this.targets.map(to => el('option', {}, keyText(to.key ?? to.prefix))));
+    const folders = parentsOf(pathOf(target)).filter(prefix => prefix !== target.prefix);
+    const writableFolders = folders.filter(mayWrite).reverse();
+    this.targets = [target, ...writableFolders.map(prefix => ({prefix}))];
+    this.targetSelect.append(...this.targets.map(pathOf).map(path => el('option', {}, keyText(path))));
   }
 
   // read returns the selected request, or null if it is no longer wanted. Until the user selects a change, the request
   // has only the keys, and lookup is the {key} or {prefix} for which the member looks up a change.
   async read(isWanted) {
-    const keys = this.targets[this.what.selectedIndex];
-    if (!this.when.length) {
-      const options = await (keys.key ? optionsForKey(keys.key, isWanted) : optionsForFolder(keys.prefix, isWanted));
+    const target = this.targets[this.targetSelect.selectedIndex];
+    if (!this.changeSelect.length) {
+      const options = await optionsForTarget(target, isWanted);
       if (!isWanted()) return null;
-      this.when.append(el('option', {value: ''}, keys.key ? 'The latest change' : 'Find deleted keys'), ...options);
+      const lookupText = target.key ? 'The latest change' : 'Find deleted keys';
+      this.changeSelect.append(el('option', {value: ''}, lookupText), ...options);
     }
-    return this.when.value ? {request: this.when.value} : {request: query(keys), lookup: keys};
+    if (this.changeSelect.value) return {request: this.changeSelect.value};
+    return {request: query(target), lookup: target};
   }
 
   // select selects an option, and adds it if it is not in the list of changes.
   select(option) {
-    const isListed = [...this.when.options].some(listed => listed.value === option.value);
-    if (!isListed) this.when.add(option, 1);
-    this.when.value = option.value;
+    const isListed = [...this.changeSelect.options].some(listed => listed.value === option.value);
+    if (!isListed) this.changeSelect.add(option, 1);
+    this.changeSelect.value = option.value;
   }
+}
+
+// optionsForTarget returns an option for each recent change of a {key} or {prefix}, or undefined if the options are no
+// longer wanted.
+function optionsForTarget({key, prefix}, isWanted) {
+  return key ? optionsForKey(key, isWanted) : optionsForFolder(prefix, isWanted);
 }
 
 // optionsForKey offers each version, because an action may combine the mistake with the good write just before it.
 async function optionsForKey(key, isWanted) {
-  const history = await longRead(`/v1/kv/${keyPath(key)}?history=20`, isWanted);
+  const history = await longRead(`/v1/kv/${keyPath(key)}?history=${maxListedVersions}`, isWanted);
   return history?.items.map(({mod_revision, version, time, deleted}) => {
-    const write = version === 1 ? 'created' : 'written';
-    const text = `${formatTime(time)}: ${deleted ? 'deleted' : write}`;
+    const writeKind = version === 1 ? 'created' : 'written';
+    const text = `${formatTime(time)}: ${deleted ? 'deleted' : writeKind}`;
     return el('option', {value: query({change: mod_revision, key})}, text);
   });
 }
 
+// optionsForFolder offers each action that can be undone.
 async function optionsForFolder(prefix, isWanted) {
   const list = await listActions({prefix}, isWanted);
   return list?.items.filter(action => action.undo).map(optionForAction);
@@ -79,16 +96,17 @@ function optionForAction(action) {
   return el('option', {value: action.undo}, text);
 }
 
+// UndoDialog shows the plan for the user's choice, and applies the plan when the user confirms it.
 class UndoDialog {
-  overwrite = el('input', {id: 'undo-overwrite', type: 'checkbox'});
+  overwriteCheckbox = el('input', {id: 'undo-overwrite', type: 'checkbox'});
   // The plan gets the focus, because in a field, a repeat of the Enter key that opened the dialog would confirm it.
   output = el('div', {id: 'undo-plan', role: 'status', tabIndex: -1, autofocus: true});
   failure = el('p', {id: 'undo-failure', className: 'warning', role: 'alert'});
-  planned = null; // the request that applies the plan on the screen
-  lookedUp = null; // the action of that plan, if the member has chosen it
-  turn = 0; // only the responses to the latest choice count
+  plannedRequest = null; // the request that applies the plan on the screen, or null if there is nothing to apply
+  lookedUpAction = null; // the action of that plan, if the member has chosen it
+  generation = 0; // increases with each choice and when the dialog closes, so that earlier responses are ignored
+  picker; // a ChangePicker, or an object with its fields and read that never asks for a lookup
 
-  // picker is a ChangePicker, or an object with its fields and read that never asks for a lookup.
   constructor(picker) {
     this.picker = picker;
   }
@@ -97,30 +115,35 @@ class UndoDialog {
   async run() {
     while (await this.confirm()) {
       try {
-        showResult(await apply(this.planned));
+        showResult(await apply(this.plannedRequest));
         return true;
       } catch (error) {
         this.failure.textContent = describeFailure(error);
-        if (this.lookedUp) this.picker.select(optionForAction(this.lookedUp)); // a new lookup could find another change
+        // Select the same action, because a new lookup could find another one.
+        if (this.lookedUpAction) this.picker.select(optionForAction(this.lookedUpAction));
       }
     }
     return false;
   }
 
+  // confirm shows the dialog until the user closes it. It returns '' unless the user confirmed the plan.
   async confirm() {
-    const also = el('label', {className: 'check'}, this.overwrite, 'Also revert keys that have since changed again');
-    const answer = ask('Undo changes', [this.failure, ...this.picker.fields, also, this.output], 'Undo');
-    this.overwrite.form.onchange = () => this.update();
+    const overwriteText = 'Also revert keys that have since changed again';
+    const overwriteLabel = el('label', {className: 'check'}, this.overwriteCheckbox, overwriteText);
+    const closed = ask('Undo changes', [this.failure, ...this.picker.fields, overwriteLabel, this.output], 'Undo');
+    this.overwriteCheckbox.form.onchange = () => this.update();
     this.update();
-    const confirmed = await answer;
-    this.turn++;
+    const confirmed = await closed;
+    this.generation++;
     interruptLongRead();
     return confirmed;
   }
 
+  // update loads and draws the plan for the current choice.
   async update() {
-    const turn = ++this.turn;
-    const isWanted = () => turn === this.turn;
+    this.generation++;
+    const generation = this.generation;
+    const isWanted = () => generation === this.generation;
     this.draw(['Loading…']);
     try {
       const choice = await this.picker.read(isWanted);
@@ -140,7 +163,7 @@ class UndoDialog {
     try {
       return await longRead(`/v1/undo?${this.withOverwrite(request)}`, isWanted);
     } catch (error) {
-      if (error.code !== 'revision_compacted' || !this.overwrite.checked) throw error;
+      if (error.code !== 'revision_compacted' || !this.overwriteCheckbox.checked) throw error;
       const plan = await longRead(`/v1/undo?${request}`, isWanted);
       if (!plan?.backup) throw error;
       return {...plan, restoreFrom: await backupName(plan.revision)};
@@ -153,22 +176,34 @@ class UndoDialog {
     this.update();
   }
 
+  // withOverwrite adds the option overwrite to a request if its checkbox is checked.
   withOverwrite(request) {
-    return this.overwrite.checked ? `${request}&overwrite=true` : request;
+    return this.overwriteCheckbox.checked ? `${request}&overwrite=true` : request;
   }
 
+  // drawResponse shows the member's response to a choice: a plan, further choices, or why there is nothing to undo.
   drawResponse(plan, {request, lookup}) {
-    this.lookedUp = lookup && plan.change;
+    this.lookedUpAction = lookup && plan.change;
     const isCreation = lookup?.key && plan.change && plan.keep.count > 0;
-    if (plan.candidates?.length) this.drawCandidates(plan);
-    else if (plan.candidate_backup) this.drawCandidateBackup(plan.candidate_backup, request);
-    else if (isCreation) this.drawNote('The latest change created this key. To delete it, select that change above.');
-    else if (plan.restoreFrom) this.draw(describeRestore(plan, this.withOverwrite(selectionOf(request))));
-    else if (plan.backup) this.drawPlan(plan, `${selectionOf(request)}&revision=${plan.revision}`);
-    else if (plan.change) this.drawPlan(plan, lookup ? plan.change.undo : request);
-    else if (plan.leased.count) this.draw(describeKeys(plan));
-    else if (lookup) this.drawNote("Neither the history nor this member's backups show a delete to undo here.");
-    else this.drawNote('Nothing to undo: that revision changed no key that you may read.');
+    if (plan.candidates?.length) {
+      this.drawCandidates(plan);
+    } else if (plan.candidate_backup) {
+      this.drawCandidateBackup(plan.candidate_backup, request);
+    } else if (isCreation) {
+      this.drawNote('The latest change created this key. To delete it, select that change above.');
+    } else if (plan.restoreFrom) {
+      this.draw(describeRestore(plan, this.withOverwrite(selectionOf(request))));
+    } else if (plan.backup) {
+      this.drawPlan(plan, `${selectionOf(request)}&revision=${plan.revision}`);
+    } else if (plan.change) {
+      this.drawPlan(plan, lookup ? plan.change.undo : request);
+    } else if (plan.leased.count) {
+      this.draw(describeKeys(plan));
+    } else if (lookup) {
+      this.drawNote("Neither the history nor this member's backups show a delete to undo here.");
+    } else {
+      this.drawNote('Nothing to undo: that revision changed no key that you may read.');
+    }
   }
 
   drawCandidates(plan) {
@@ -180,6 +215,7 @@ class UndoDialog {
     this.draw(describeCandidateBackup(time, () => this.select(option)));
   }
 
+  // select selects a change for a button in the output, and shows its plan.
   select(option) {
     this.picker.select(option);
     this.updateFromButton();
@@ -187,47 +223,48 @@ class UndoDialog {
 
   // drawPlan shows a plan. The member recomputes exactly this plan from the request and the plan's base.
   drawPlan(plan, request) {
-    const complete = this.withOverwrite(request);
+    const fullRequest = this.withOverwrite(request);
     if (plan.not_atomic) {
       const text = 'This plan is too large for one transaction. Run this command, which saves the old values first:';
-      this.draw([warning(text), ...describeCommand(['undo'], complete), ...describePlan(plan)]);
+      this.draw([warning(text), ...describeCommand(['undo'], fullRequest), ...describePlan(plan)]);
     } else {
-      this.draw(describePlan(plan), changesKeys(plan) ? `${complete}&base=${plan.base}` : null);
+      this.draw(describePlan(plan), changesKeys(plan) ? `${fullRequest}&base=${plan.base}` : null);
     }
   }
 
   drawError(error) {
     const retry = el('button', {type: 'button', onclick: () => this.updateFromButton()}, 'Retry');
-    this.draw([warning(`Could not make a plan: ${explain(error)}`), retry]);
+    this.draw([warning(`Could not make a plan: ${explainError(error)}`), retry]);
   }
 
   drawNote(text) {
     this.draw([el('p', {}, text)]);
   }
 
-  draw(content, planned = null) {
-    this.planned = planned;
+  // draw replaces the output. The Undo button is enabled only if there is a request for it to send.
+  draw(content, plannedRequest = null) {
+    this.plannedRequest = plannedRequest;
     this.output.replaceChildren(...content);
-    this.overwrite.form.querySelector('button[value=Undo]').disabled = !planned;
+    this.overwriteCheckbox.form.querySelector('button[value=Undo]').disabled = !plannedRequest;
   }
 }
 
-const unknownBackup = 'BACKUP';
-
 // backupName returns the name of the member's backup of a revision, or unknownBackup if it cannot be listed.
 async function backupName(revision) {
-  const list = await get('/v1/backups').catch(() => ({}));
+  const list = await getJSON('/v1/backups').catch(() => ({}));
   return list.backups?.findLast(backup => backup.revision === revision)?.name ?? unknownBackup;
 }
 
+// describeRestore returns instructions for overwriting keys from a backup, which only pontoon restore can do.
 function describeRestore({time, restoreFrom}, request) {
   const text =
     'The history does not reach back far enough, and undo uses backups only to recreate missing keys. ' +
     `To go back to the backup of ${localTime(time)}, and lose later changes to these keys, ` +
     "run this where the member's backups can be read:";
   const parts = [warning(text), ...describeCommand(['restore', restoreFrom], request)];
-  if (restoreFrom === unknownBackup)
+  if (restoreFrom === unknownBackup) {
     parts.push(el('p', {}, `An administrator can find the name for ${unknownBackup} with pontoon backup list.`));
+  }
   return parts;
 }
 
@@ -240,7 +277,7 @@ function selectionOf(request) {
 // showResult shows the result of an undo until the user dismisses it, and offers to reverse it. The console applies
 // only atomic plans, so the revisions contain no changes by other clients.
 function showResult(result) {
-  const change = changeOf({first_revision: result.first_revision, last_revision: result.revision});
+  const change = revisionsOf({first_revision: result.first_revision, last_revision: result.revision});
   const reverse = el('button', {onclick: () => undoChange(query({change, match: '*'}))}, 'Reverse this undo');
   const dismiss = el('button', {onclick: () => $('undone').replaceChildren()}, 'Dismiss');
   $('undone').replaceChildren(el('p', {}, describeResult(result)), reverse, dismiss);
@@ -251,16 +288,18 @@ async function apply(request) {
   const note = el('p', {}, 'Keep this page open until the undo has finished.');
   const closed = ask('Applying the plan…', [note]);
   try {
-    return await get(`/v1/undo?${request}`, {method: 'POST', headers: once(), signal: null});
+    return await getJSON(`/v1/undo?${request}`, {method: 'POST', headers: idempotencyHeader(), signal: null});
   } finally {
     if (note.isConnected) $('ask').close();
     await closed;
   }
 }
 
+// describeFailure says why applying a plan failed, and whether it may have been applied nevertheless.
 function describeFailure(error) {
   const mayBeApplied = error.outcome !== 'not_applied' && error.outcome !== 'applied';
   const summary = mayBeApplied ? 'The undo may or may not have been applied' : 'The undo failed';
-  const reason = error.code === 'precondition_failed' ? `${error.message}.` : explain(error); // its hint is a new plan
+  // The hint for precondition_failed is to make a new plan, which the dialog does on its own.
+  const reason = error.code === 'precondition_failed' ? `${error.message}.` : explainError(error);
   return `${summary}: ${reason} The new plan below shows what is left to do.`;
 }

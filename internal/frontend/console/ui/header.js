@@ -1,0 +1,43 @@
+// The page's header and title: which member the data comes from, and whether it is current.
+
+import {drawLogo} from './cluster.js';
+import {$, currentMember, formatDuration, formatNumber, isSilent, secondsSinceResponse, setText} from './lib.js';
+import {memberName, summarizeCluster} from './members.js';
+import {drawNotice} from './notice.js';
+import {isReadOnly} from './rights.js';
+import {selection} from './selection.js';
+import {drawValue} from './value.js';
+
+export function drawHeader() {
+  if (!currentMember.status) return;
+  drawLogo();
+  updateStaleness();
+  document.body.classList.toggle('outdated', isSilent());
+  document.body.classList.toggle('unused', currentMember.status.revision < 2); // nothing was ever written
+  document.title = pageTitle();
+  setText($('source'), sourceText());
+  $('source').className = isSilent() || currentMember.isStale ? 'trouble' : '';
+  $('new-key').hidden = isReadOnly();
+  drawNotice();
+}
+
+// updateStaleness decides whether the member's data may be outdated. The right pane shows this, too.
+function updateStaleness() {
+  const isStale = !summarizeCluster().leader || !!currentMember.unavailableReason;
+  if (isStale === currentMember.isStale) return;
+  currentMember.isStale = isStale;
+  if (!selection.editor) drawValue();
+}
+
+function pageTitle() {
+  if (isSilent()) return 'No response – Pontoon';
+  return currentMember.isStale ? 'Unavailable – Pontoon' : 'Pontoon';
+}
+
+function sourceText() {
+  if (isSilent()) return `No response for ${formatDuration(secondsSinceResponse())}`;
+  const freshness = currentMember.isStale ? 'May be outdated,' : 'Live';
+  const access = isReadOnly() ? ', read only' : '';
+  const revision = formatNumber(currentMember.status.revision);
+  return `${freshness} from member ${memberName(currentMember.id)}, revision ${revision}${access}`;
+}

@@ -1,0 +1,50 @@
+// The notice below the header. It shows a recent message, or otherwise why the page's data may be outdated.
+
+import {$, currentMember, el, isSilent} from './lib.js';
+import {describeCluster, memberName, otherMembers, summarizeCluster} from './members.js';
+
+const messageDurationMs = 10000;
+
+let message = {text: '', className: '', shownUntilMs: 0};
+
+// showMessage shows a text for a few seconds.
+export function showMessage(text, className = '') {
+  message = {text, className, shownUntilMs: Date.now() + messageDurationMs};
+  drawNotice();
+}
+
+// showRefusal shows the error of a request that the user has made.
+export const showRefusal = error => showMessage(`Rejected: ${error.message}.`, 'trouble');
+
+export function drawNotice() {
+  if (!currentMember.status) return;
+  const hasMessage = Date.now() < message.shownUntilMs;
+  const text = hasMessage ? message.text : problemText();
+  const notice = $('notice');
+  notice.hidden = !text;
+  notice.className = hasMessage ? message.className : 'trouble';
+  if (notice.dataset.text === text) return; // so that screen readers do not repeat it
+  notice.dataset.text = text;
+  notice.replaceChildren(text);
+  if (isSilent() || currentMember.unavailableReason) notice.append(...consoleLinks());
+}
+
+// problemText returns why the page's data may be outdated, or an empty string.
+function problemText() {
+  const name = memberName(currentMember.id);
+  if (isSilent()) {
+    return `Member ${name} is not responding. This page shows the last known data and keeps trying to reconnect. `;
+  }
+  const cluster = summarizeCluster();
+  const showsVerdict = !$('cluster-view').hidden;
+  if (!cluster.leader && !showsVerdict) return `${describeCluster(cluster).join('. ')} `;
+  return currentMember.unavailableReason ? `Member ${name} is unavailable: ${currentMember.unavailableReason}. ` : '';
+}
+
+// consoleLinks returns links to the consoles of the other members. Those that are up come first.
+function consoleLinks() {
+  return otherMembers().flatMap(([id, url], i) => [
+    i > 0 ? ' or ' : 'Try ',
+    el('a', {href: `${url}/${location.hash}`}, `member ${memberName(id)}`),
+  ]);
+}

@@ -1,0 +1,96 @@
+// The visible rows of the tree. There are only enough DOM nodes to fill the list, and scrolling reuses them.
+
+import {$, el, formatNumber, highlight, keyText, narrowScreen, plural, setText} from './lib.js';
+import {previews} from './previews.js';
+import {selection} from './selection.js';
+import {countRows, folders, indexOf, openPrefixes, rowAt, topFolder, tree} from './tree.js';
+
+// minHighlightGapMs keeps the animation from restarting for a key that changes all the time.
+const minHighlightGapMs = 500;
+
+// A slot is {node, row, highlightedAtMs}: a DOM node, the row that it shows or null, and the time of the change that it
+// last highlighted.
+const slots = [];
+
+// rowHeight returns the height of a row in pixels.
+export const rowHeight = () => (narrowScreen.matches ? 44 : 30);
+
+// visibleRows returns the rows that were drawn last, in no particular order.
+export const visibleRows = () => slots.filter(slot => slot.row).map(slot => slot.row);
+
+// rowContaining returns the row that contains a DOM node, if there is one.
+export const rowContaining = node => slots.find(slot => slot.node.contains(node))?.row;
+
+// drawRows draws the rows at the list's scroll position.
+export function drawRows() {
+  const list = $('list');
+  const height = rowHeight();
+  const total = countRows(topFolder());
+  const cursorIndex = indexOf(tree.cursor);
+  while (slots.length < Math.ceil(list.clientHeight / height) + 1) addSlot();
+  $('height').style.height = `${total * height}px`;
+
+  const first = Math.floor(list.scrollTop / height);
+  for (let index = first; index < first + slots.length; index++) {
+    const slot = slots[index % slots.length];
+    const row = index < total ? rowAt(index) : null;
+    slot.node.hidden = !row;
+    if (row) {
+      placeRow(slot.node, index, index === cursorIndex);
+      drawRow(slot.node, row);
+      highlightChange(slot, row);
+    }
+    slot.row = row;
+  }
+  list.setAttribute('aria-activedescendant', `row-${cursorIndex}`);
+}
+
+function addSlot() {
+  const node = el(
+    'div',
+    {className: 'row', role: 'treeitem'},
+    el('span', {className: 'name'}),
+    el('span', {className: 'peek'}),
+    el('button', {className: 'menu', tabIndex: -1, ariaLabel: 'Export or delete this folder'}, '⋯'),
+  );
+  $('list').append(node);
+  slots.push({node, row: null, highlightedAtMs: 0});
+}
+
+function placeRow(node, index, hasCursor) {
+  node.id = `row-${index}`;
+  node.ariaPosInSet = index + 1;
+  node.ariaSelected = String(hasCursor);
+  node.style.transform = `translateY(${index * rowHeight()}px)`;
+}
+
+function drawRow(node, {id, isFolder, parent, depth}) {
+  node.ariaLevel = depth + 1;
+  node.ariaExpanded = isFolder ? String(openPrefixes.has(id)) : null;
+  node.classList.toggle('folder', isFolder);
+  node.classList.toggle('shown', !isFolder && id === selection.key);
+
+  const [name, preview] = node.children;
+  name.style.paddingLeft = `${depth * 18 + 36}px`;
+  setText(name, keyText(id.slice(parent.lastIndexOf('/') + 1)) || '(the folder itself)');
+  setText(preview, isFolder ? folderPreview(id) : previews.get(id)?.text || '');
+}
+
+function folderPreview(prefix) {
+  const count = previews.get(prefix)?.count;
+  if (count === undefined) return '';
+  const folder = folders.get(prefix);
+  const isTruncated = openPrefixes.has(prefix) && folder?.isTruncated;
+  return plural(count, 'key') + (isTruncated ? `, the first ${formatNumber(folder.ids.length)} shown` : '');
+}
+
+// highlightChange highlights a row that has changed recently. Call it before slot.row is set to the row.
+function highlightChange(slot, row) {
+  const changedAtMs = previews.get(row.id)?.changedAtMs ?? -Infinity;
+  const showsOtherRow = slot.row?.id !== row.id;
+  const hasChangedAgain = changedAtMs > slot.highlightedAtMs + minHighlightGapMs;
+  if (!showsOtherRow && !hasChangedAgain) return;
+  const count = row.isFolder ? slot.node.querySelector('.peek') : null;
+  highlight(slot.node, performance.now() - changedAtMs, count);
+  slot.highlightedAtMs = changedAtMs;
+}

@@ -1,0 +1,78 @@
+// The search looks through the names of all keys. They are loaded once, and the watch then keeps them up to date.
+
+import {$, keyOf, listKeys, toKey} from './lib.js';
+import {namesPerPage} from './loading.js';
+import {mayReadAll, scopeOf, scopes} from './rights.js';
+import {updateSubscription} from './subscription.js';
+import {finishLoading, maxNames, newFolder, tree} from './tree.js';
+import {redrawTree} from './treeview.js';
+
+// minReloadGapMs limits how often the names are loaded again while the store is too busy to watch them all.
+const minReloadGapMs = 10000;
+
+let allKeysLoaded; // the promise of the latest loadAllKeys
+
+// search replaces the tree with the keys that contain a text. An empty text ends the search.
+export async function search(text) {
+  const lowerCase = toKey(text).toLowerCase();
+  const result = newFolder({isFlat: true, matches: key => key.toLowerCase().includes(lowerCase)});
+  tree.searchResult = text ? result : null;
+  tree.cursor = '';
+  $('list').scrollTop = 0;
+  redrawTree();
+  if (!text) {
+    updateSubscription();
+    return;
+  }
+
+  const allKeys = await currentKeys();
+  if (tree.searchResult !== result) return;
+  result.pendingChanges = []; // allKeys already includes them
+  result.isTruncated = allKeys.isTruncated;
+  finishLoading(result, allKeys.ids.filter(result.matches));
+  redrawTree();
+  if (result.isTruncated) await addKeysWithPrefix(result, toKey(text));
+}
+
+// addKeysWithPrefix adds to a truncated result. Beyond maxNames, only keys that start with the text can be found
+// quickly.
+async function addKeysWithPrefix(result, prefix) {
+  if (!mayReadAll() && !scopeOf(prefix)) return;
+  const {items} = await listKeys({prefix, keys: true});
+  result.ids = [...new Set([...result.ids, ...items.map(keyOf)])].sort();
+  redrawTree();
+}
+
+// currentKeys returns a promise of tree.allKeys, which it loads if necessary.
+function currentKeys() {
+  const {allKeys} = tree;
+  const mustReload = allKeys?.isOutdated && performance.now() - allKeys.requestedAtMs > minReloadGapMs;
+  if (!allKeys || mustReload) allKeysLoaded = loadAllKeys();
+  return allKeysLoaded;
+}
+
+async function loadAllKeys() {
+  const folder = newFolder({isFlat: true, revision: Infinity});
+  tree.allKeys = folder;
+  try {
+    for (const prefix of scopes) await loadKeys(folder, prefix);
+  } catch (error) {
+    if (tree.allKeys === folder) tree.allKeys = null;
+    throw error;
+  }
+  finishLoading(folder, folder.ids);
+  return folder;
+}
+
+// loadKeys appends the keys with a prefix to a folder, until it is full.
+async function loadKeys(folder, prefix) {
+  let after;
+  while (!folder.isTruncated) {
+    const page = await listKeys({prefix, keys: true, limit: namesPerPage, after});
+    folder.ids.push(...page.items.map(keyOf));
+    folder.revision = Math.min(folder.revision, page.revision);
+    if (!page.next) return;
+    folder.isTruncated = folder.ids.length >= maxNames;
+    after = page.next;
+  }
+}

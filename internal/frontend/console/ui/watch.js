@@ -1,0 +1,70 @@
+// The watch that keeps the tree and the selected key up to date. subscription.js decides which keys it covers.
+
+import {keyOf, sleep, watch} from './lib.js';
+import {loadTree} from './loading.js';
+import {applyToPreviews, invalidateCountsOf, invalidatePreviews} from './previews.js';
+import {scopes} from './rights.js';
+import {selection} from './selection.js';
+import {isBusy, subscribe} from './subscription.js';
+import {applyToTree, folders, tree} from './tree.js';
+import {redrawTree} from './treeview.js';
+import {applyToSelection, reloadSelection} from './value.js';
+
+const retryDelayMs = 500;
+const redrawDelayMs = 100; // changes are drawn in batches, so that scrolling stays smooth
+
+let isWatching = false;
+let isRedrawScheduled = false;
+
+// watchWhileVisible watches until the page is hidden, and resumes after errors. It does nothing if it is already
+// running.
+export async function watchWhileVisible() {
+  if (isWatching || !folders.size || !scopes.length) return;
+  isWatching = true;
+  while (!document.hidden) {
+    const {terms, signal} = subscribe();
+    if (isBusy()) invalidatePreviews(); // the previous watch did not cover all of them
+    redrawTree();
+    await watch(`${terms}&from=${tree.revision + 1}&progress=5s`, signal, onMessage).catch(reloadIfCompacted);
+    if (!signal.aborted) await sleep(retryDelayMs);
+  }
+  isWatching = false;
+}
+
+// reloadIfCompacted loads everything again if the history no longer has the changes that the watch needs.
+async function reloadIfCompacted(error) {
+  if (error.code !== 'revision_compacted') return;
+  try {
+    await loadTree();
+  } catch {
+    return; // the next watch fails in the same way, which repeats this attempt
+  }
+  await reloadSelection();
+}
+
+function onMessage({revision, events = [], compacted}) {
+  if (compacted) return; // the next watch fails with revision_compacted
+  for (const event of events) applyEvent(event, revision);
+  tree.revision = revision;
+}
+
+function applyEvent({type, entry}, revision) {
+  const change = {key: keyOf(entry), isDeleted: type === 'delete', revision};
+  const isCreated = entry.version === 1;
+  if (change.isDeleted || isCreated) {
+    applyToTree(change);
+    invalidateCountsOf(change.key, revision);
+  }
+  applyToPreviews(change, entry);
+  if (change.key === selection.key) applyToSelection({type, entry});
+  scheduleRedraw();
+}
+
+function scheduleRedraw() {
+  if (isRedrawScheduled) return;
+  isRedrawScheduled = true;
+  setTimeout(() => {
+    isRedrawScheduled = false;
+    redrawTree();
+  }, redrawDelayMs);
+}
