@@ -86,8 +86,8 @@ async function call(method, path, {accept = [], headers, ...options} = {}) {
   for (let failures = 0; ; await backOff(failures++)) {
     try {
       const response = await send(method, path, {headers, ...options});
-      const body = await read(response),
-        status = response.statusCode;
+      const body = await read(response);
+      const status = response.statusCode;
       if (status >= 300 && !accept.includes(status)) throw new Rejected(`${method} ${path}: ${body}`, status);
       return {status, headers: response.headers, body};
     } catch (error) {
@@ -96,7 +96,7 @@ async function call(method, path, {accept = [], headers, ...options} = {}) {
   }
 }
 
-const pathOf = key => '/v1/kv/' + encodeURIComponent(key);
+const pathOf = key => `/v1/kv/${encodeURIComponent(key)}`;
 
 // get returns the value of a key, or undefined if the key does not exist.
 export async function get(key) {
@@ -140,8 +140,8 @@ async function* linesOf(response) {
 export async function* watch(prefix) {
   const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`;
   let attempts = 0; // attempts since a member last responded
-  for (let last; ; await backOff(attempts)) {
-    // last is the revision after which to resume
+  let last; // the revision after which to resume
+  for (; ; await backOff(attempts)) {
     if (attempts === members.length) console.error('could not reach any member; retrying');
     attempts++;
     const member = members[0];
@@ -221,28 +221,27 @@ async function renewRegistration(key, value, lease, signal) {
     headers = exists ? {'If-Match': current.headers.etag} : {'If-None-Match': '*'};
   }
   const written = await call('PUT', `${pathOf(key)}?ttl=${TTL}ms`, {headers, body: value, signal});
-  return '/v1/leases/' + written.headers['kv-lease'];
+  return `/v1/leases/${written.headers['kv-lease']}`;
 }
 
 // lock waits for a lock, and holds it while work runs. work(fence, lost) must stop when the signal lost is aborted,
 // which happens before another process can get the lock. `pontoon lock` uses the same locks.
 //
 // The fencing token increases with each holder. Writes to other systems should contain it, so that they can reject
-// previous holders. For writes to Pontoon, use a transaction with the condition { key: name, create_revision: fence }.
+// previous holders. For writes to Pontoon, use a transaction with the condition {key: name, create_revision: fence}.
 export async function lock(name, work) {
   const {response, sent} = await acquire(name);
   let deadline = sent + HELD;
   let timer;
-  const lease = '/v1/leases/' + response.headers['kv-lease'],
-    lost = new AbortController();
+  const lease = `/v1/leases/${response.headers['kv-lease']}`;
+  const lost = new AbortController();
   const renew = async () => {
     const now = performance.now();
     if (now >= deadline) return lost.abort(new Error(`lost the lock ${name}`));
     const timeout = Math.min(2000, Math.ceil(deadline - now));
-    const status = await send('PUT', lease, {timeout}).then(
-      r => r.resume().statusCode,
-      () => 0,
-    );
+    const status = await send('PUT', lease, {timeout})
+      .then(renewal => renewal.resume().statusCode)
+      .catch(() => 0);
     if (status) deadline = status === 200 ? now + HELD : 0;
     const left = Math.max(0, deadline - performance.now());
     timer = setTimeout(renew, status === 200 ? TTL / 3 : Math.min(300, left));
@@ -270,8 +269,8 @@ async function acquire(name) {
     });
     if (!response) continue;
     if (response.status !== 412 && performance.now() < sent + HELD) return {response, sent};
+    // Wait for a change, for up to 5 seconds.
     try {
-      // wait for a change, for up to 5 seconds
       const headers = {Prefer: 'wait=5', 'If-None-Match': response.headers.etag};
       await read(await send('GET', pathOf(name), {headers, timeout: 8000}));
     } catch {
@@ -293,23 +292,16 @@ function pipe(input, [program, ...args]) {
 
 // runLocked runs a command while holding a lock, and returns its exit code. It kills the command if the lock is lost.
 function runLocked(name, [program, ...args]) {
-  return lock(
-    name,
-    (fence, lost) =>
-      new Promise((resolve, reject) => {
-        const options = {
-          env: {...process.env, PONTOON_FENCE: fence},
-          stdio: 'inherit',
-          signal: lost,
-          killSignal: 'SIGKILL',
-        };
-        // The command must not outlive the lock.
-        for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => child.kill('SIGKILL'));
-        const child = spawn(program, args, options);
-        child.on('error', error => reject(lost.reason ?? error));
-        child.on('exit', (code, signal) => resolve(code ?? 128 + constants.signals[signal])); // as in a shell
-      }),
-  );
+  return lock(name, (fence, lost) => {
+    const env = {...process.env, PONTOON_FENCE: fence};
+    return new Promise((resolve, reject) => {
+      // The command must not outlive the lock.
+      for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => child.kill('SIGKILL'));
+      const child = spawn(program, args, {env, stdio: 'inherit', signal: lost, killSignal: 'SIGKILL'});
+      child.on('error', error => reject(lost.reason ?? error));
+      child.on('exit', (code, signal) => resolve(code ?? 128 + constants.signals[signal])); // as in a shell
+    });
+  });
 }
 
 async function main(command, ...args) {

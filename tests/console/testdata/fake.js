@@ -2,64 +2,91 @@
 // window.scene = 'empty'|'token'|'reader'|'lost'|'small' selects the initial state.
 // fake.kill(2) stops a member, or starts it again.
 // fake.put(key, value) and fake.remove(key) change a key. fake.busy(1000) sets the number of writes per second.
-// fake.calls lists the requests.
+// fake.calls lists the requests, and fake.watching() returns the number of open watches.
 
 (() => {
-  const scene = window.scene,
-    realFetch = window.fetch.bind(window),
-    calls = [];
-  const sleep = ms => new Promise(done => setTimeout(done, ms));
-  const pick = list => list[Math.floor(Math.random() * list.length)];
+  const scene = window.scene;
+  const realFetch = window.fetch.bind(window);
+  const calls = [];
 
-  // The store: key → its versions, newest first.
-  const store = new Map();
-  let sorted = [],
-    sessions = [],
-    revision = 0,
-    orders = 18211,
-    rate = 25;
-  const watchers = new Set();
-  const actions = []; // oldest first
+  const tickMs = 100;
+  const minuteMs = 60_000;
+  const hourMs = 60 * minuteMs;
+  const dayMs = 24 * hourMs;
+  const historyAgeMs = 30 * hourMs;
+  const leaseTTLSeconds = 30;
+  const maxVersionsPerKey = 30;
 
-  function place(key) {
-    // where key is, or would be, in sorted
-    let low = 0,
-      high = sorted.length;
+  const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
+  const randomBelow = limit => Math.floor(Math.random() * limit);
+  const randomItem = list => list[randomBelow(list.length)];
+  const timeAgo = ms => new Date(Date.now() - ms).toISOString();
+
+  // ---- The store.
+
+  const store = new Map(); // maps a key to its versions, newest first
+  let sortedKeys = []; // the keys that exist
+  let revision = 0;
+  const actions = []; // the items of /v1/changes, one for each revision, oldest first
+  const watchers = new Set(); // has {send, disconnect} for each open watch
+
+  // positionOf returns the index at which a key is, or would be, in sortedKeys.
+  function positionOf(key) {
+    let low = 0;
+    let high = sortedKeys.length;
     while (low < high) {
       const middle = (low + high) >> 1;
-      if (sorted[middle] < key) low = middle + 1;
+      if (sortedKeys[middle] < key) low = middle + 1;
       else high = middle;
     }
     return low;
   }
 
-  function put(key, value, ttl) {
-    const versions = store.get(key) || [],
-      old = versions[0]?.deleted ? undefined : versions[0];
-    if (!old && sorted[place(key)] !== key) sorted.splice(place(key), 0, key);
+  // positionAfter returns the index in sortedKeys that follows all keys with a prefix.
+  const positionAfter = prefix => positionOf(`${prefix}\uffff`);
+
+  const exists = key => sortedKeys[positionOf(key)] === key;
+
+  // currentEntry returns the entry of a key, or undefined if the key does not exist.
+  function currentEntry(key) {
+    const latest = store.get(key)?.[0];
+    return latest?.deleted ? undefined : latest;
+  }
+
+  // put sets a key to a string or a Uint8Array, and returns the new entry.
+  function put(key, value, ttlSeconds) {
+    const previous = currentEntry(key);
+    if (!exists(key)) sortedKeys.splice(positionOf(key), 0, key);
+    revision++;
     const entry = {
       key,
       ...(value instanceof Uint8Array ? {value_b64: btoa(String.fromCharCode(...value))} : {value}),
-      create_revision: old ? old.create_revision : revision + 1,
-      mod_revision: ++revision,
-      version: old ? old.version + 1 : 1,
+      create_revision: previous ? previous.create_revision : revision,
+      mod_revision: revision,
+      version: previous ? previous.version + 1 : 1,
     };
-    if (ttl) Object.assign(entry, {lease: '71' + key.length, expires: new Date(Date.now() + ttl * 1000).toISOString()});
-    store.set(key, [entry, ...versions].slice(0, 30));
-    tell({type: 'put', entry});
+    if (ttlSeconds) {
+      entry.lease = `71${key.length}`;
+      entry.expires = new Date(Date.now() + ttlSeconds * 1000).toISOString();
+    }
+    const versions = store.get(key) || [];
+    store.set(key, [entry, ...versions].slice(0, maxVersionsPerKey));
+    publish({type: 'put', entry});
     return entry;
   }
 
+  // remove deletes a key, and returns the number of deleted keys.
   function remove(key) {
-    if (sorted[place(key)] !== key) return 0;
-    sorted.splice(place(key), 1);
-    const entry = {key, mod_revision: ++revision, deleted: true};
-    store.get(key).unshift(entry);
-    tell({type: 'delete', entry: {key, mod_revision: revision}});
+    if (!exists(key)) return 0;
+    sortedKeys.splice(positionOf(key), 1);
+    revision++;
+    store.get(key).unshift({key, mod_revision: revision, deleted: true});
+    publish({type: 'delete', entry: {key, mod_revision: revision}});
     return 1;
   }
 
-  function tell(event) {
+  // publish records the event of the latest revision as an action, and sends it to the watchers.
+  function publish(event) {
     const deleted = Number(event.type === 'delete');
     const time = new Date().toISOString();
     actions.push({
@@ -73,21 +100,35 @@
       written: 1 - deleted,
       deleted,
     });
-    watchers.forEach(send => send({revision, events: [event]}));
+    for (const watcher of watchers) watcher.send({revision, events: [event]});
   }
 
-  const current = key => (store.get(key)?.[0]?.deleted ? undefined : store.get(key)?.[0]);
+  // ---- The application, a shop that writes to the store.
 
+  const activeSessionCount = 300;
+  const hosts = ['web/10.0.0.4:8080', 'web/10.0.0.5:8080', 'web/10.0.0.6:8080', 'worker/10.0.0.9:7000'];
+  let activeSessions = []; // the keys that get most of the writes
+  let orderCount = 18211;
+  let writesPerSecond = 25;
+
+  // sessionKey and sessionValue return arbitrary data that is the same in each run.
+  const sessionKey = n => `sessions/${(n * 42949 + 7919).toString(16).padStart(8, '0')}`;
+  const sessionValue = n => `{"user":${(n * 7919) % 90000}}`;
+
+  // seedSessions fills the empty store with sessions. It bypasses put, so they do not appear as actions.
+  function seedSessions() {
+    const count = scene === 'small' ? activeSessionCount : 100_000;
+    sortedKeys = Array.from({length: count}, (_, i) => sessionKey(i));
+    activeSessions = sortedKeys.slice(0, activeSessionCount);
+    for (const [i, key] of sortedKeys.entries()) {
+      revision++;
+      store.set(key, [{key, value: sessionValue(i), create_revision: revision, mod_revision: revision, version: 1}]);
+    }
+  }
+
+  // seed writes the initial keys.
   function seed() {
-    sorted = Array.from(
-      {length: scene === 'small' ? 300 : 100000},
-      (_, i) => 'sessions/' + (i * 42949 + 7919).toString(16).padStart(8, '0'),
-    );
-    sessions = sorted.slice(0, 300);
-    for (const [i, key] of sorted.entries())
-      store.set(key, [
-        {key, value: `{"user":${(i * 7919) % 90000}}`, create_revision: ++revision, mod_revision: revision, version: 1},
-      ]);
+    seedSessions();
     const texts = {
       'config/checkout/currency': 'EUR',
       'config/checkout/timeout': '2.5s',
@@ -101,288 +142,383 @@
       'notes/deploy': 'Ship on Tuesdays.\nAsk Ines before you touch the mail queue.\n<b>This is text, not HTML.</b>',
     };
     for (const [key, value] of Object.entries(texts)) put(key, value);
-    for (const limit of [100, 250, 250])
-      put(
-        'config/checkout/flags',
-        JSON.stringify({one_click: limit > 100, vouchers: false, limit, countries: ['DE', 'FR', 'NL']}),
-      );
+    for (const limit of [100, 250, 250]) {
+      const flags = {one_click: limit > 100, vouchers: false, limit, countries: ['DE', 'FR', 'NL']};
+      put('config/checkout/flags', JSON.stringify(flags));
+    }
     put('config/checkout/flags', '{"one_click":true,"vouchers":true,"limit":250,"countries":["DE","FR","NL","PT"]}');
-    put(
-      'certs/internal.der',
-      Uint8Array.from({length: 212}, (_, i) => (i * 73 + 48) % 256),
-    );
-    put('stats/orders', String(orders));
-    heartbeat();
+    const arbitraryBytes = Uint8Array.from({length: 212}, (_, i) => (i * 73 + 48) % 256);
+    put('certs/internal.der', arbitraryBytes);
+    put('stats/orders', String(orderCount));
+    registerServices();
   }
 
-  const hosts = ['web/10.0.0.4:8080', 'web/10.0.0.5:8080', 'web/10.0.0.6:8080', 'worker/10.0.0.9:7000'];
-  const heartbeat = () =>
-    hosts.forEach(host => put('services/' + host, JSON.stringify({load: +(Math.random() * 0.6 + 0.2).toFixed(2)}), 30));
+  // registerServices writes a key with a lease for each host.
+  function registerServices() {
+    for (const host of hosts) {
+      const load = Number((Math.random() * 0.6 + 0.2).toFixed(2));
+      put(`services/${host}`, JSON.stringify({load}), leaseTTLSeconds);
+    }
+  }
 
-  // The cluster. Every member has its log; the leader's grows with each write.
+  // writeForOneTick makes the application's writes of one tick.
+  function writeForOneTick() {
+    const averageWrites = (writesPerSecond * tickMs) / 1000;
+    const sessionWrites = Math.round(averageWrites * (0.5 + Math.random()));
+    for (let i = 0; i < sessionWrites; i++) put(randomItem(activeSessions), sessionValue(revision));
+    if (Math.random() < 0.2) {
+      orderCount++;
+      put('stats/orders', String(orderCount));
+    }
+    if (Math.random() < 0.04) registerServices();
+    if (Math.random() < 0.012) put('flags/new-basket', `${5 * randomBelow(20)}%`);
+  }
+
+  // ---- The cluster. Every member has its log; the leader's grows with each write.
+
   const members = [1, 2, 3].map(id => ({
     id,
     up: true,
     role: 'follower',
     term: 7,
     vote: 2,
-    last: 918000,
+    lastIndex: 918000,
     client_url: `http://10.0.0.${id}:9121`,
     peer_urls: [`http://10.0.0.${id}:9021`],
-    started: Date.now() - 86400e3 * (id + 3),
+    startedOrStoppedMs: Date.now() - (id + 3) * dayMs,
+    leaderSince: undefined, // when the member last won an election
   }));
-  let leader = members[1],
-    electing = false,
-    applied = 0,
-    writes = 0,
-    slow = 0;
+  let leader = members[1];
   leader.role = 'leader';
-  const voters = () => members.filter(m => m.role !== 'learner');
-  const up = () => voters().filter(m => m.up);
-  const quorum = () => Math.floor(voters().length / 2) + 1;
-  const serving = () => leader?.up && up().length >= quorum();
-  const committed = () =>
-    voters()
-      .map(m => m.last)
-      .sort((a, b) => b - a)[quorum() - 1];
+  let isElecting = false;
+  let loggedRevision = 0; // the latest revision in the leader's log
+  let unreportedWrites = 0; // the writes since the last request for metrics
+  let slowdown = 0; // makes writes slower after an election, and decreases with each request for metrics
 
+  const memberWithID = id => members.find(member => member.id === id);
+  const voters = () => members.filter(member => member.role !== 'learner');
+  const runningVoters = () => voters().filter(member => member.up);
+  const quorum = () => Math.floor(voters().length / 2) + 1;
+  const hasQuorum = () => runningVoters().length >= quorum();
+  const isAvailable = () => leader?.up && hasQuorum();
+
+  // committedIndex returns the highest index that a quorum has.
+  function committedIndex() {
+    const indexes = voters().map(member => member.lastIndex);
+    return indexes.sort((a, b) => b - a)[quorum() - 1];
+  }
+
+  // tick advances the simulation: it writes and replicates, or starts an election.
   function tick() {
-    if (!serving()) {
-      if (!electing) elect();
+    if (!isAvailable()) {
+      if (!isElecting) elect();
       return;
     }
-    if (scene !== 'empty') work();
-    leader.last += revision - applied;
-    writes += revision - applied;
-    applied = revision;
-    for (const m of members.filter(m => m.up && m !== leader)) {
-      m.last = Math.min(
-        leader.last - Math.floor(Math.random() * 3),
-        Math.floor(m.last + 60 + (leader.last - m.last) * 0.03),
-      );
-      if (m.role === 'learner' && leader.last - m.last < 5) m.role = 'follower';
+    if (scene !== 'empty') writeForOneTick();
+    const newEntries = revision - loggedRevision;
+    leader.lastIndex += newEntries;
+    unreportedWrites += newEntries;
+    loggedRevision = revision;
+    for (const member of members) {
+      if (member.up && member !== leader) replicateTo(member);
     }
   }
 
-  function work() {
-    for (let i = Math.round((rate / 10) * (0.5 + Math.random())); i > 0; i--)
-      put(pick(sessions), `{"user":${(revision * 7919) % 90000}}`);
-    if (Math.random() < 0.2) put('stats/orders', String(++orders));
-    if (Math.random() < 0.04) heartbeat();
-    if (Math.random() < 0.012) put('flags/new-basket', 5 * Math.floor(Math.random() * 20) + '%');
+  // replicateTo brings a member's log closer to the leader's, and promotes a learner that has caught up.
+  function replicateTo(member) {
+    const lag = () => leader.lastIndex - member.lastIndex;
+    const reachableIndex = Math.floor(member.lastIndex + 60 + lag() * 0.03);
+    member.lastIndex = Math.min(leader.lastIndex - randomBelow(3), reachableIndex);
+    if (member.role === 'learner' && lag() < 5) member.role = 'follower';
   }
 
+  // elect holds elections until there is a leader or no quorum. Sometimes the first one has two candidates.
   async function elect() {
-    electing = true;
+    isElecting = true;
     if (leader && !leader.up) leader = null;
     await sleep(250);
-    for (let tie = Math.random() < 0.3; up().length >= quorum() && !leader; tie = false) {
-      const running = tie ? up().slice(0, 2) : [pick(up())];
-      for (const m of running) Object.assign(m, {role: 'candidate', term: m.term + 1, vote: m.id});
-      await sleep(200);
-      for (const m of up())
-        if (!running.includes(m)) {
-          Object.assign(m, {term: running[0].term, vote: running[0].id});
-          await sleep(60);
-        }
-      for (const m of up()) m.role = 'follower';
-      if (up().filter(m => m.vote === running[0].id).length < quorum()) continue;
-      leader = running[0];
-      Object.assign(leader, {role: 'leader', since: new Date().toISOString()});
-      slow = 8;
+    let hasTwoCandidates = Math.random() < 0.3;
+    while (hasQuorum() && !leader) {
+      await campaign(hasTwoCandidates ? runningVoters().slice(0, 2) : [randomItem(runningVoters())]);
+      hasTwoCandidates = false;
     }
-    if (!leader)
-      up().forEach(m => {
-        m.role = 'candidate';
-      });
-    electing = false;
+    if (!leader) {
+      for (const member of runningVoters()) member.role = 'candidate';
+    }
+    isElecting = false;
   }
 
+  // campaign holds one election. The other voters vote for the first candidate, which wins if it has a quorum.
+  async function campaign(candidates) {
+    for (const candidate of candidates) {
+      candidate.role = 'candidate';
+      candidate.term++;
+      candidate.vote = candidate.id;
+    }
+    await sleep(200);
+    const favorite = candidates[0];
+    for (const voter of runningVoters()) {
+      if (candidates.includes(voter)) continue;
+      voteFor(voter, favorite);
+      await sleep(60);
+    }
+    for (const voter of runningVoters()) voter.role = 'follower';
+    const votes = runningVoters().filter(voter => voter.vote === favorite.id).length;
+    if (votes < quorum()) return;
+    leader = favorite;
+    leader.role = 'leader';
+    leader.leaderSince = new Date().toISOString();
+    slowdown = 8;
+  }
+
+  function voteFor(voter, candidate) {
+    voter.term = candidate.term;
+    voter.vote = candidate.id;
+  }
+
+  // kill stops a running member, or starts a stopped one.
   function kill(id) {
-    const member = members.find(m => m.id === id);
-    Object.assign(member, {up: !member.up, role: 'follower', started: Date.now()});
-    if (member.up && leader) Object.assign(member, {term: leader.term, vote: leader.id});
-    if (!members[0].up) watchers.forEach(send => send(null));
+    const member = memberWithID(id);
+    member.up = !member.up;
+    member.role = 'follower';
+    member.startedOrStoppedMs = Date.now();
+    if (member.up && leader) voteFor(member, leader);
+    if (!members[0].up) {
+      for (const watcher of watchers) watcher.disconnect();
+    }
   }
 
-  // The API.
-  const json = (value, status = 200, headers = {}) => new Response(JSON.stringify(value), {status, headers});
-  const refuse = (status, code, detail, more) => json({status, code, detail, outcome: 'not_applied', ...more}, status);
+  // ---- The API.
 
-  const minutesAgo = minutes => new Date(Date.now() - minutes * 60e3).toISOString();
-  const oldestBackup = minutesAgo(7 * 24 * 60);
+  const json = (value, status = 200) => new Response(JSON.stringify(value), {status});
+  const noContent = (headers = {}) => new Response(null, {status: 204, headers});
 
-  function status(m) {
-    const peers = members
-      .filter(p => p !== m)
-      .map(p => ({
-        id: p.id,
-        role: p.role === 'learner' ? 'learner' : 'voter',
-        active: p.up,
-        match_index: m === leader && p.up ? p.last : undefined,
-        last_contact: new Date(p.up ? Date.now() : p.started).toISOString(),
-      }));
+  // refuse returns an error response. fields are added to its body.
+  function refuse(status, code, detail, fields) {
+    return json({status, code, detail, outcome: 'not_applied', ...fields}, status);
+  }
+
+  const membershipRole = member => (member.role === 'learner' ? 'learner' : 'voter');
+  const oldestBackup = timeAgo(7 * dayMs);
+
+  function serveStatus(id) {
+    const member = memberWithID(id);
+    return member.up ? json(statusOf(member)) : refuse(504, 'member_silent', 'the member is not responding');
+  }
+
+  function statusOf(member) {
+    const committed = Math.min(member.lastIndex, committedIndex());
+    const latestBackupAgeMs = 41 * minuteMs + Math.abs(member.id - 2) * hourMs;
     return {
-      id: m.id,
+      id: member.id,
       cluster_id: '5f0c9a1be2d74c36',
-      role: m.role,
+      role: member.role,
       leader: leader?.up ? leader.id : 0,
-      leader_since: leader?.since,
-      term: m.term,
-      vote: m.vote,
-      committed_index: Math.min(m.last, committed()),
-      applied_index: Math.min(m.last, committed()),
-      last_index: m.last,
-      last_term: m.term,
-      snapshot_index: m.last - 41007,
+      leader_since: leader?.leaderSince,
+      term: member.term,
+      vote: member.vote,
+      committed_index: committed,
+      applied_index: committed,
+      last_index: member.lastIndex,
+      last_term: member.term,
+      snapshot_index: member.lastIndex - 41007,
       revision,
-      keys: sorted.length,
-      sizes: {state_bytes: 9.4e6 + sorted.length, wal_bytes: 128e6, snapshot_bytes: 21e6},
-      memory_bytes: 61e6 + m.id * 4e6,
-      disk_free_bytes: 41e9 - m.id * 6e9,
+      keys: sortedKeys.length,
+      sizes: {state_bytes: 9.4e6 + sortedKeys.length, wal_bytes: 128e6, snapshot_bytes: 21e6},
+      memory_bytes: 61e6 + member.id * 4e6,
+      disk_free_bytes: 41e9 - member.id * 6e9,
       version: '0.3.0',
-      uptime_seconds: (Date.now() - m.started) / 1000,
+      uptime_seconds: (Date.now() - member.startedOrStoppedMs) / 1000,
       compact_revision: 0,
-      history: {since: minutesAgo(30 * 60), bytes: 4e6},
+      history: {since: timeAgo(historyAgeMs), bytes: 4e6},
       backups: {
         dir: 's3://backups/pontoon',
         local: false,
-        latest: {time: minutesAgo(41 + Math.abs(m.id - 2) * 60), keys: 1208 + m.id},
-        oldest: m.id === 2 ? oldestBackup : minutesAgo(2 * 24 * 60),
+        latest: {time: timeAgo(latestBackupAgeMs), keys: 1208 + member.id},
+        oldest: member.id === 2 ? oldestBackup : timeAgo(2 * dayMs),
       },
-      peers,
+      peers: peersOf(member),
     };
   }
 
-  const buckets = {0.0005: 0, 0.001: 0, 0.0025: 0, 0.005: 0, 0.01: 0, '+Inf': 0};
-
-  function metrics() {
-    // most writes take 0.5 to 1 ms, and longer for a moment after an election
-    const parts = [0.3, 0.85 - slow * 0.06, 0.97 + Math.random() * 0.02 - slow * 0.08, 0.995 - slow * 0.05, 1, 1];
-    Object.keys(buckets).forEach((le, i) => {
-      buckets[le] += writes * 100 * parts[i];
-    });
-    [writes, slow] = [0, Math.max(0, slow - 1)];
-    return new Response(
-      Object.entries(buckets)
-        .sort()
-        .map(
-          ([le, count]) =>
-            `pontoon_http_request_duration_seconds_bucket{method="PUT",route="/v1/kv/{key}",le="${le}"} ${count}`,
-        )
-        .join('\n'),
-    );
+  // peersOf returns what a member's status says about the other members.
+  function peersOf(member) {
+    const peers = members.filter(peer => peer !== member);
+    return peers.map(peer => ({
+      id: peer.id,
+      role: membershipRole(peer),
+      active: peer.up,
+      match_index: member === leader && peer.up ? peer.lastIndex : undefined,
+      last_contact: new Date(peer.up ? Date.now() : peer.startedOrStoppedMs).toISOString(),
+    }));
   }
 
-  function list(query) {
-    const prefix = query.get('prefix') || '',
-      from = query.get('start'),
-      keys = query.get('keys'),
-      delimiter = query.get('delimiter'),
-      limit = +query.get('limit') || 1000;
-    const first = place(from ?? prefix),
-      end = from === null ? place(prefix + '\uffff') : sorted.length,
-      items = [],
-      prefixes = [];
-    let at = Math.max(first, +query.get('after') || 0);
-    for (; at < end && !query.get('count') && items.length < limit; at++) {
-      const cut = delimiter ? sorted[at].indexOf(delimiter, prefix.length) + 1 : 0;
-      if (cut) {
-        prefixes.push(sorted[at].slice(0, cut));
-        at = place(sorted[at].slice(0, cut) + '\uffff') - 1;
-      } else items.push({...current(sorted[at]), ...(keys && {value: undefined, value_b64: undefined})});
-    }
-    return json({
-      revision,
-      count: end - first,
-      items,
-      prefixes,
-      next: at < end && !query.get('count') ? String(at) : undefined,
-    });
-  }
+  // latencyBuckets maps a duration in seconds to the number of writes that took at most that long.
+  const latencyBuckets = {0.0005: 0, 0.001: 0, 0.0025: 0, 0.005: 0, 0.01: 0, '+Inf': 0};
 
-  function key(name, query, method, headers, body) {
-    const now = current(name),
-      match = headers['If-Match'];
-    if (method === 'GET' && query.get('history'))
-      return json({revision, compact_revision: 0, items: store.get(name) || []});
-    if (method === 'GET') return now ? json(now) : refuse(404, 'key_not_found', 'the key does not exist');
-    if ((match && match !== `"${now?.mod_revision}"`) || (headers['If-None-Match'] && now))
-      return refuse(412, 'precondition_failed', 'the precondition does not hold', {
-        current_revision: now?.mod_revision,
-      });
-    if (method === 'DELETE') return new Response(null, {status: 204, headers: {'Kv-Deleted': remove(name)}});
-    return json(put(name, body, query.get('lease') ? 30 : parseInt(query.get('ttl'))), now ? 200 : 201);
-  }
-
-  function changes(query) {
-    // one action for each of the latest revisions
-    const limit = +query.get('limit') || 30;
-    const selected = query.get('events') === 'delete' ? actions.filter(action => action.deleted) : actions;
-    return json({revision, since: minutesAgo(30 * 60), items: selected.slice(-limit).reverse()});
-  }
-
-  function watch(query, signal) {
-    const terms = [
-      ...query.getAll('key').map(key => other => other === key),
-      ...query.getAll('prefix').map(prefix => other => other.startsWith(prefix)),
+  // serveMetrics returns the histogram of write latencies. Most writes take 0.5 to 1 ms, and longer for a moment after
+  // an election.
+  function serveMetrics() {
+    const shares = [
+      0.3,
+      0.85 - slowdown * 0.06,
+      0.97 + Math.random() * 0.02 - slowdown * 0.08,
+      0.995 - slowdown * 0.05,
+      1,
+      1,
     ];
-    return new Response(
-      new ReadableStream({
-        start(stream) {
-          const write = message => stream.enqueue(new TextEncoder().encode(JSON.stringify(message) + '\n'));
-          const send = message => {
-            if (message && message.events.some(({entry}) => terms.some(term => term(entry.key)))) write(message);
-            if (message) return;
-            watchers.delete(send);
-            stream.error(new TypeError('network error'));
-          };
-          const missed = [...store.values()]
-            .flat()
-            .filter(entry => entry.mod_revision >= +query.get('from'))
-            .sort((a, b) => a.mod_revision - b.mod_revision);
-          for (const entry of missed)
-            send({revision: entry.mod_revision, events: [{type: entry.deleted ? 'delete' : 'put', entry}]});
-          watchers.add(send);
-          signal?.addEventListener('abort', () => {
-            watchers.delete(send);
-            try {
-              stream.error(signal.reason);
-            } catch {}
-          });
-        },
-      }),
+    for (const [i, bound] of Object.keys(latencyBuckets).entries()) {
+      latencyBuckets[bound] += unreportedWrites * 100 * shares[i];
+    }
+    unreportedWrites = 0;
+    slowdown = Math.max(0, slowdown - 1);
+
+    const metric = 'pontoon_http_request_duration_seconds_bucket';
+    const buckets = Object.entries(latencyBuckets).sort();
+    const lines = buckets.map(
+      ([bound, count]) => `${metric}{method="PUT",route="/v1/kv/{key}",le="${bound}"} ${count}`,
     );
+    return new Response(lines.join('\n'));
   }
 
-  function change(path, method, body) {
-    const id = +path.split('/')[3];
-    if (path === '/v1/leader') {
-      const to = members.find(m => m.id === body.to);
-      Object.assign(leader, {role: 'follower'});
-      leader = Object.assign(to, {role: 'leader'});
-      members.forEach(m => m.up && Object.assign(m, {term: m.term + 1, vote: to.id}));
-    } else if (method === 'POST') {
-      members.push({
-        id: members.at(-1).id + 1,
-        up: true,
-        role: 'learner',
-        term: leader.term,
-        vote: 0,
-        last: 0,
-        client_url: body.peer_url.replace(':90', ':91'),
-        peer_urls: [body.peer_url],
-        started: Date.now(),
-      });
-    } else
-      members.splice(
-        members.findIndex(m => m.id === id),
-        1,
-      );
-    return new Response(null, {status: 204});
+  // serveList returns a page of keys. Its cursor is an index in sortedKeys.
+  function serveList(query) {
+    const prefix = query.get('prefix') || '';
+    const startKey = query.get('start');
+    const first = positionOf(startKey ?? prefix);
+    const end = startKey === null ? positionAfter(prefix) : sortedKeys.length;
+    const page = {revision, count: end - first, items: [], prefixes: [], next: undefined};
+    if (query.get('count')) return json(page);
+
+    const delimiter = query.get('delimiter');
+    const limit = Number(query.get('limit')) || 1000;
+    const omittedFields = query.get('keys') ? {value: undefined, value_b64: undefined} : {};
+    let position = Math.max(first, Number(query.get('after')) || 0);
+    while (position < end && page.items.length < limit) {
+      const key = sortedKeys[position];
+      const delimiterIndex = delimiter ? key.indexOf(delimiter, prefix.length) : -1;
+      if (delimiterIndex >= 0) {
+        const folder = key.slice(0, delimiterIndex + 1);
+        page.prefixes.push(folder);
+        position = positionAfter(folder);
+      } else {
+        page.items.push({...currentEntry(key), ...omittedFields});
+        position++;
+      }
+    }
+    if (position < end) page.next = String(position);
+    return json(page);
   }
 
-  const grants = {
+  // serveKey reads, writes or deletes one key.
+  function serveKey(key, query, method, {headers, body}) {
+    const entry = currentEntry(key);
+    if (method === 'GET') {
+      if (query.get('history')) return json({revision, compact_revision: 0, items: store.get(key) || []});
+      return entry ? json(entry) : refuse(404, 'key_not_found', 'the key does not exist');
+    }
+    const failsIfMatch = headers['If-Match'] && headers['If-Match'] !== `"${entry?.mod_revision}"`;
+    const failsIfNoneMatch = headers['If-None-Match'] && entry;
+    if (failsIfMatch || failsIfNoneMatch) {
+      const fields = {current_revision: entry?.mod_revision};
+      return refuse(412, 'precondition_failed', 'the precondition does not hold', fields);
+    }
+    if (method === 'DELETE') return noContent({'Kv-Deleted': remove(key)});
+    const ttlSeconds = query.get('lease') ? leaseTTLSeconds : parseInt(query.get('ttl'), 10);
+    return json(put(key, body, ttlSeconds), entry ? 200 : 201);
+  }
+
+  // serveChanges returns one action for each of the latest revisions.
+  function serveChanges(query) {
+    const limit = Number(query.get('limit')) || 30;
+    const selected = query.get('events') === 'delete' ? actions.filter(action => action.deleted) : actions;
+    return json({revision, since: timeAgo(historyAgeMs), items: selected.slice(-limit).reverse()});
+  }
+
+  function serveWatch(query, signal) {
+    return new Response(new ReadableStream({start: stream => startWatch(stream, query, signal)}));
+  }
+
+  // startWatch writes the changes since the requested revision to a stream, and then each new change.
+  function startWatch(stream, query, signal) {
+    const keys = query.getAll('key');
+    const prefixes = query.getAll('prefix');
+    const isWatched = key => keys.includes(key) || prefixes.some(prefix => key.startsWith(prefix));
+    const watcher = {
+      send(message) {
+        if (!message.events.some(event => isWatched(event.entry.key))) return;
+        stream.enqueue(new TextEncoder().encode(`${JSON.stringify(message)}\n`));
+      },
+      disconnect(reason = new TypeError('network error')) {
+        watchers.delete(watcher);
+        stream.error(reason); // does nothing if the stream has already ended
+      },
+    };
+    for (const entry of versionsSince(Number(query.get('from')))) {
+      watcher.send({revision: entry.mod_revision, events: [{type: entry.deleted ? 'delete' : 'put', entry}]});
+    }
+    watchers.add(watcher);
+    signal?.addEventListener('abort', () => watcher.disconnect(signal.reason));
+  }
+
+  // versionsSince returns the versions of all keys from a revision on, oldest first.
+  function versionsSince(firstRevision) {
+    const versions = [...store.values()].flat().filter(entry => entry.mod_revision >= firstRevision);
+    return versions.sort((a, b) => a.mod_revision - b.mod_revision);
+  }
+
+  function serveMembers() {
+    const items = members.map(member => ({
+      id: member.id,
+      peer_urls: member.peer_urls,
+      client_url: member.client_url,
+      role: membershipRole(member),
+      leader: member === leader,
+    }));
+    return json({members: items});
+  }
+
+  // serveClusterChange transfers the leadership, or adds or removes a member.
+  function serveClusterChange(path, method, body) {
+    if (path === '/v1/leader') transferLeadership(memberWithID(body.to));
+    else if (method === 'POST') addLearner(body.peer_url);
+    else removeMember(Number(path.split('/')[3]));
+    return noContent();
+  }
+
+  function transferLeadership(successor) {
+    leader.role = 'follower';
+    successor.role = 'leader';
+    leader = successor;
+    for (const member of members) {
+      if (!member.up) continue;
+      member.term++;
+      member.vote = successor.id;
+    }
+  }
+
+  function addLearner(peerURL) {
+    members.push({
+      id: members.at(-1).id + 1,
+      up: true,
+      role: 'learner',
+      term: leader.term,
+      vote: 0,
+      lastIndex: 0,
+      client_url: peerURL.replace(':90', ':91'),
+      peer_urls: [peerURL],
+      startedOrStoppedMs: Date.now(),
+      leaderSince: undefined,
+    });
+  }
+
+  function removeMember(id) {
+    const index = members.findIndex(member => member.id === id);
+    members.splice(index, 1);
+  }
+
+  // specialGrants maps Authorization headers to their grants. Other tokens have access to all keys.
+  const specialGrants = {
     'Bearer ptn_none': [],
     'Bearer ptn_flags': [
       {prefix: 'config/', access: 'read'},
@@ -390,52 +526,45 @@
     ],
   };
 
+  function serveWhoami(authorization) {
+    const isReader = scene === 'reader';
+    const grants = specialGrants[authorization] || [{prefix: '', access: isReader ? 'read' : 'write'}];
+    return json({name: 'console', grants, cluster: !isReader, tokens: false});
+  }
+
+  // serve returns the response to an API request. options are those of fetch.
+  function serve(method, path, query, options) {
+    const authorization = options.headers?.Authorization || '';
+    if (scene === 'token' && !authorization.startsWith('Bearer ptn_')) {
+      const detail = authorization ? 'the token is unknown, deleted or expired' : 'missing token';
+      return refuse(401, 'unauthenticated', detail);
+    }
+    if (path === '/v1/whoami') return serveWhoami(authorization);
+    if (path === '/v1/status') return serveStatus(Number(query.get('member')) || 1);
+    if (path === '/metrics') return serveMetrics();
+    if (path === '/v1/members' && method === 'GET') return serveMembers();
+    if (path === '/v1/watch') return serveWatch(query, options.signal);
+    if (!isAvailable() && query.get('consistency') !== 'stale') return refuse(503, 'no_leader', 'no leader is known');
+    if (path === '/v1/changes') return serveChanges(query);
+    if (path === '/v1/kv') return serveList(query);
+    if (path.startsWith('/v1/kv/')) return serveKey(path.slice('/v1/kv/'.length), query, method, options);
+    return serveClusterChange(path, method, options.body && JSON.parse(options.body));
+  }
+
   window.fetch = async (url, options = {}) => {
-    const {pathname, search, searchParams: query} = new URL(url, location.href),
-      path = decodeURIComponent(pathname);
+    const {pathname, search, searchParams} = new URL(url, location.href);
+    const path = decodeURIComponent(pathname);
     if (!/^\/(v1|metrics)/.test(path)) return realFetch(url, options);
-    const method = options.method || 'GET',
-      token = options.headers?.Authorization || '';
+    const method = options.method || 'GET';
     calls.push(`${method} ${pathname}${search}`);
     await sleep(2 + Math.random() * 3);
     if (!members[0].up) throw new TypeError('Failed to fetch');
-    if (scene === 'token' && !token.startsWith('Bearer ptn_'))
-      return refuse(401, 'unauthenticated', token ? 'the token is unknown, deleted or expired' : 'missing token');
-    if (path === '/v1/whoami')
-      return json({
-        name: 'console',
-        grants: grants[token] || [{prefix: '', access: scene === 'reader' ? 'read' : 'write'}],
-        cluster: scene !== 'reader',
-        tokens: false,
-      });
-    if (path === '/v1/status') return askStatus(+query.get('member') || 1);
-    if (path === '/metrics') return metrics();
-    if (path === '/v1/members' && method === 'GET')
-      return json({
-        members: members.map(m => ({
-          id: m.id,
-          peer_urls: m.peer_urls,
-          client_url: m.client_url,
-          role: m.role === 'learner' ? 'learner' : 'voter',
-          leader: m === leader,
-        })),
-      });
-    if (path === '/v1/watch') return watch(query, options.signal);
-    if (!serving() && query.get('consistency') !== 'stale') return refuse(503, 'no_leader', 'no leader is known');
-    if (path === '/v1/changes') return changes(query);
-    if (path === '/v1/kv') return list(query);
-    if (path.startsWith('/v1/kv/')) return key(path.slice(7), query, method, options.headers, options.body);
-    return change(path, method, options.body && JSON.parse(options.body));
+    return serve(method, path, searchParams, options);
   };
 
-  function askStatus(id) {
-    const member = members.find(m => m.id === id);
-    return member.up ? json(status(member)) : refuse(504, 'member_silent', 'the member is not responding');
-  }
-
   if (scene !== 'empty') seed();
-  applied = revision;
-  setInterval(tick, 100);
+  loggedRevision = revision;
+  setInterval(tick, tickMs);
   if (scene === 'lost') {
     setTimeout(kill, 500, 2);
     setTimeout(kill, 600, 3);
@@ -446,8 +575,8 @@
     remove,
     calls,
     watching: () => watchers.size,
-    busy: changes => {
-      rate = changes;
+    busy(rate) {
+      writesPerSecond = rate;
     },
   };
 })();
