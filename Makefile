@@ -24,8 +24,8 @@ test: ## run the tests, as the README does
 race: ## run the same tests with the race detector
 	go test -race ./...
 
-lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/testing/lint
-	./.ci/run format modules vet staticcheck
+lint: ## gofmt, vet, staticcheck, Biome, tidy modules, and the rules of internal/testing/lint
+	./.ci/run format modules vet staticcheck javascript
 	go test -run TestLint ./internal/testing/lint
 
 mutants: ## add each bug listed in internal/testing/lint, and show which test catches it: about ten minutes; MUTANT selects some
