@@ -260,7 +260,7 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		before := n.node.status.Load().Last
 		want(n, errs.DiskLow, nil)
 		if last := n.node.status.Load().Last; last != before {
-			t.Errorf("the log ends at entry %d after a renewal, want still %d", last, before)
+			t.Errorf("the log ends at entry %d after a renewal, want it to remain at %d", last, before)
 		}
 	})
 }

@@ -98,12 +98,12 @@ func TestOnRetry(t *testing.T) {
 			}
 		}
 		if _, err := c.Put(t.Context(), "k", nil, nil); err != nil || calls > 0 {
-			t.Errorf("after a short outage, Put returned %v with %d calls of OnRetry, want success and no calls",
+			t.Errorf("after a short outage, Put returned %v with %d calls to OnRetry, want success and no calls",
 				err, calls)
 		}
 		start = time.Now()
 		if _, err := c.Put(t.Context(), "k", nil, nil); err == nil || calls == 0 {
-			t.Errorf("in a long outage, Put returned %v with %d calls of OnRetry, want an error and some calls",
+			t.Errorf("in a long outage, Put returned %v with %d calls to OnRetry, want an error and some calls",
 				err, calls)
 		}
 	})

@@ -117,7 +117,7 @@ func TestPasswordGuessing(t *testing.T) {
 			p99 := h.runWhile(running)
 			t.Logf("%s: %d rounds, median %v, p99 %v", name, len(h.latencies), h.latencies[len(h.latencies)/2], p99)
 			if len(h.errors) > 0 {
-				t.Errorf("the well-behaved %s client had the failures %v, want none", name, h.errors)
+				t.Errorf("the well-behaved %s client had the errors %v, want none", name, h.errors)
 			}
 			if p99 >= time.Second && !strings.HasSuffix(name, "login") {
 				t.Errorf("the well-behaved %s client had a p99 latency of %v, want less than 1s", name, p99)

@@ -172,8 +172,8 @@ func (b *block) search(from int64, spans ...record.Span) iter.Seq2[packedEvent, 
 	return b.index.search(b, from, spans)
 }
 
-// searchChanged is changedAfter for the keys in a span. Unless the index helps, it compares each changed key with the
-// span only once, whereas search would compare it for each event. This matters for the pages of large lists.
+// searchChanged is like changedAfter, but only for the keys in a span. Unless the index helps, it compares each changed
+// key with the span only once, whereas search would do so for each event. This matters for the pages of large lists.
 func (b *block) searchChanged(revision int64, span record.Span) iter.Seq2[int, int] {
 	sorted := b.index.covering(b, b.first)
 	if sorted != nil && len(sorted.within(span)) <= maxLookup {

@@ -103,7 +103,7 @@ func TestSearchSkipsOtherKeys(t *testing.T) {
 }
 
 // Repeated reads of a few keys at an old revision index the blocks, and get the same result with the index as without.
-// Reads of many keys do not pay for an index, because they cannot use it.
+// Reads of many keys do not build an index, because they cannot use it.
 func TestRewindIndexesOnlyForFewKeys(t *testing.T) {
 	s := newStore(Limits{Total: 1 << 30, Block: 1 << 30})
 	s.put("few/a", "old")
@@ -128,11 +128,11 @@ func TestRewindIndexesOnlyForFewKeys(t *testing.T) {
 
 	for range 2 * scansPerSort {
 		if got := len(rewind("many/")); got != maxLookup+1 {
-			t.Fatalf("rewinding many/ takes %d steps, want %d", got, maxLookup+1)
+			t.Fatalf("rewinding many/ took %d steps, want %d", got, maxLookup+1)
 		}
 	}
 	if indexed() {
-		t.Error("rewinding many/ has indexed the block, want no index")
+		t.Error("rewinding many/ indexed the block, want no index")
 	}
 
 	want := []string{"put few/a=old", "delete few/b"}
@@ -142,6 +142,6 @@ func TestRewindIndexesOnlyForFewKeys(t *testing.T) {
 		}
 	}
 	if !indexed() {
-		t.Error("rewinding few/ has not indexed the block, want an index")
+		t.Error("rewinding few/ did not index the block, want an index")
 	}
 }

@@ -255,7 +255,7 @@ func TestAdvanceChangesFewLeases(t *testing.T) {
 			_, next := s.Pending()
 			due := next != 0 && next <= phase.clock
 			if len(changed) != want {
-				t.Errorf("%s: advance %d has changed %d leases, want %d", phase.name, i, len(changed), want)
+				t.Errorf("%s: advance %d changed %d leases, want %d", phase.name, i, len(changed), want)
 			}
 			if more, wantMore := unfinished || due, i < len(phase.changed)-1; more != wantMore {
 				t.Errorf("%s: work remains after advance %d: %v, want %v", phase.name, i, more, wantMore)
@@ -275,7 +275,7 @@ func TestOldEpochs(t *testing.T) {
 		}
 	}
 	if ends := s.leases.epochs.ends; len(ends) != 1 {
-		t.Errorf("changes of leader at %v are stored, want only one", ends)
+		t.Errorf("leader changes at %v are stored, want only one", ends)
 	}
 }
 

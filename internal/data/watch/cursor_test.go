@@ -121,7 +121,7 @@ func (m *cursorModel) check(t *rapid.T) {
 	}
 	m.delivered = m.cursor.Delivered()
 	if m.cursor.Following() != (m.hub.Len() == 1) {
-		t.Fatalf("following is %v with %d watchers, want one watcher if and only if the cursor is following",
+		t.Fatalf("Following reports %v with %d watchers, want one watcher if and only if the cursor is following",
 			m.cursor.Following(), m.hub.Len())
 	}
 }

@@ -277,7 +277,7 @@ func TestWake(t *testing.T) {
 		w = add(t, h, Filter{Spans: []record.Span{record.SingleKey("a")}}, 3)
 		end(h)
 		if !awake() {
-			t.Errorf("the watcher of a %s hub is not woken", name)
+			t.Errorf("the watcher of a %s hub was not woken", name)
 		}
 	}
 	h = &Hub{}

@@ -220,7 +220,7 @@ func TestPasswordFromEtcd(t *testing.T) {
 		}
 	}
 	if _, err := login(t.Context(), a, "10.0.0.2:1", "a_b c", "right\x00right"); err != ErrWrongPassword {
-		t.Errorf("a login with a repetition of the password returned %v, want %v", err, ErrWrongPassword)
+		t.Errorf("a login with the password repeated returned %v, want %v", err, ErrWrongPassword)
 	}
 	options := loginOptions(t.Context())
 	options.Convert = func(change *kv.AuthChange) error {

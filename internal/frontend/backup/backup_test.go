@@ -325,7 +325,7 @@ func TestStopWhileVerifying(t *testing.T) {
 		t.Fatalf("could not find the previous backup: %v", err)
 	}
 	if !os.SameFile(before, after) {
-		t.Error("the canceled backup has replaced the previous one")
+		t.Error("the canceled backup replaced the previous one")
 	}
 	if files := list(t, dir); len(files) != 1 {
 		t.Errorf("the files are %q, want only the previous backup", files)

@@ -2,7 +2,7 @@
 // the cluster. The console is plain HTML, CSS and JavaScript without a build step. It loads nothing from other servers,
 // and uses the public HTTP API of the member that serves it, or of another one while that member is down.
 //
-// The modules in the directory ui have no import cycles. Start reading at app.js, which has the views and the update
+// The modules in the ui directory have no import cycles. Start reading at app.js, which has the views and the update
 // loop; lib.js sends the requests.
 //
 // [Handler] handles GET and HEAD requests for `/` and for paths below `/ui/`.

@@ -279,7 +279,7 @@ func TestImportErrors(t *testing.T) {
 		}
 	}
 	if a := ask(t, h, "POST", "/v1/kv", "{}", "If-Match: *"); a.Status != 400 || !strings.Contains(a.Body, "If-Match") {
-		t.Errorf("an import with If-Match returns %d %s, want 400 that names the header", a.Status, a.Body)
+		t.Errorf("an import with If-Match returns %d %s, want a 400 that names the header", a.Status, a.Body)
 	}
 	if a := ask(t, h, "POST", "/v1/kv", "{}", "Origin: http://evil.example"); a.Status != 403 {
 		t.Errorf("a request from a page of another origin: %d %s", a.Status, a.Body)

@@ -56,7 +56,7 @@ func FuzzImport(f *testing.F) {
 				did = *p.Applied
 			}
 			if changed := did.Put+did.Deleted > 0; changed != (p.Outcome == api.OutcomeApplied) {
-				t.Fatalf("the import %s of %q fails with %s, want the outcome applied exactly if keys have changed",
+				t.Fatalf("the import %s of %q fails with %s, want the outcome applied if and only if keys changed",
 					query, body, a.Body)
 			}
 		}

@@ -361,7 +361,7 @@ func FuzzETags(f *testing.F) {
 			}
 			checksExistence := p.Kind == kv.CheckExists || p.Kind == kv.CheckAbsent
 			if checksExistence != (strings.TrimSpace(text) == "*") {
-				t.Fatalf("%s: %q is parsed as %+v, want an existence check exactly for *", header, text, p)
+				t.Fatalf("%s: %q is parsed as %+v, want an existence check if and only if it is *", header, text, p)
 			}
 		}
 	})

@@ -323,7 +323,7 @@ func TestOpenAPICodes(t *testing.T) {
 	outcomes := raw.Components.Schemas["Outcome"].Enum
 	slices.Sort(outcomes)
 	if want := slices.Sorted(maps.Values(apiConstants(t, "Outcome"))); !slices.Equal(outcomes, want) {
-		t.Errorf("the outcomes of the document are %q, want those of package api, %q", outcomes, want)
+		t.Errorf("the outcomes in the document are %q, want those of package api, %q", outcomes, want)
 	}
 	// These codes mean that there is no operation, so no operation can list them.
 	covered := map[string]bool{string(api.CodeMethodNotAllowed): true, string(api.CodeUnsupported): true}
@@ -553,7 +553,7 @@ func TestOpenAPIRequests(t *testing.T) {
 		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), row.method, row.target, strings.NewReader(row.body)))
 		schema := d.Components.Schemas[row.schema]
 		if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), "nope") {
-			t.Errorf("%s %s %s returns %d %s, want 400 that names the unknown field",
+			t.Errorf("%s %s %s returns %d %s, want a 400 that names the unknown field",
 				row.method, row.target, row.body, w.Code, w.Body)
 		}
 		if schema.AllowMore == nil || *schema.AllowMore {

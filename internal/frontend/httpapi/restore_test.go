@@ -163,7 +163,7 @@ func TestPartialRestore(t *testing.T) {
 			t.Errorf("a restore of %d bytes applied %+v, want %d puts", len(part), p.Applied, whole)
 		}
 		if (p.Outcome == api.OutcomeApplied) != (whole > 0) {
-			t.Errorf("a restore of %d bytes with %d entries has the outcome %q, want applied exactly if it has entries",
+			t.Errorf("a restore of %d bytes with %d entries has the outcome %q, want applied if and only if it has any",
 				len(part), whole, p.Outcome)
 		}
 		if whole == 0 && ref.Changes().Revision() != 0 {

@@ -93,7 +93,7 @@ func TestInFlightBound(t *testing.T) {
 		method, target, _ := strings.Cut(call, " ")
 		a := rawhttp.Exchange(t, addr, method, target, "Accept: application/json\r\n", "")
 		if p := problemOf(t, a); a.Status != 429 || p.Outcome != api.OutcomeNotApplied || a.Header.Get("Retry-After") != "1" {
-			t.Errorf("%s without a free slot returns %d %s with Retry-After %q, want 429 and not_applied with 1",
+			t.Errorf("%s without a free slot returns %d %s with Retry-After %q, want 429, not_applied, Retry-After 1",
 				call, a.Status, a.Body, a.Header.Get("Retry-After"))
 		}
 	}

@@ -452,7 +452,7 @@ func TestWatchFromCompacted(t *testing.T) {
 	}
 	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from=1", "", ""); a.Status != 410 ||
 		!strings.HasSuffix(a.Body, fmt.Sprintf("\ncompact_revision: %d\n", compacted)) {
-		t.Errorf("the error as plain text is %d %q, want 410 that ends with compact_revision: %d",
+		t.Errorf("the error as plain text is %d %q, want a 410 that ends with compact_revision: %d",
 			a.Status, a.Body, compacted)
 	}
 	w := readWatch(t, rawhttp.Dial(t, addr), "?key=large&from="+strconv.FormatInt(compacted+1, 10), "")

@@ -82,7 +82,7 @@ func TestNoTransferIfAllDisksStall(t *testing.T) {
 		}
 		n.work(t, 100*ms, report, report)
 		if got := n.campaigns(); len(got) > 0 {
-			t.Fatalf("after a stall of %v, the leader has asked for the campaigns %v, want none", stalled, got)
+			t.Fatalf("after a stall of %v, the leader requested the campaigns %v, want none", stalled, got)
 		}
 		if stalled > 2*time.Second && n.status.HangsAloneFor > 0 {
 			t.Fatalf("after a stall of %v on all disks, HangsAloneFor is %v, want 0", stalled, n.status.HangsAloneFor)

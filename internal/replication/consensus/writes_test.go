@@ -118,7 +118,7 @@ func TestChangeWaitsForLeadersDisk(t *testing.T) {
 		t.Errorf("before the sync, the leader sent %v, want no message with commit index %d", n.sent, index)
 	}
 	if n.last() != index {
-		t.Errorf("before the sync, the log ends at entry %d, want still %d", n.last(), index)
+		t.Errorf("before the sync, the log ends at entry %d, want it to remain at %d", n.last(), index)
 	}
 	n.resumeDisk(t)
 	if n.applied != index {

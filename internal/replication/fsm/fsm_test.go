@@ -98,7 +98,7 @@ func TestNoSnapshotAfterAFailure(t *testing.T) {
 	}
 	f.Snapshot()
 	if *snapshots != 1 {
-		t.Errorf("the snapshot count after an entry that cannot be applied is %d, want still 1", *snapshots)
+		t.Errorf("the snapshot count after an entry that cannot be applied is %d, want it to remain 1", *snapshots)
 	}
 }
 

@@ -455,7 +455,7 @@ func TestIdentify(t *testing.T) {
 		t.Errorf("Identify returned the peer URL %s, want %s", got.PeerURL(), c.cfg.PeerURL())
 	}
 	if id := c.cfg.Cluster[0].ID; id != 1 {
-		t.Errorf("the caller's --cluster starts with member %d after Identify, want still 1", id)
+		t.Errorf("the caller's --cluster starts with member %d after Identify, want it to remain 1", id)
 	}
 	c.cfg.Rename(4)
 	c.startsAs(4)

@@ -1,11 +1,11 @@
-// Actions, the items of GET /v1/changes, and their descriptions. The wording is that of pontoon history, in
+// Actions, the items of GET /v1/changes, and their descriptions. The wording follows pontoon history, in
 // internal/cli/history.go.
 
 import {keyText, plural, query, toKey} from './lib.js';
 import {longRead} from './longread.js';
 import {formatTime} from './times.js';
 
-// listActions returns the response of GET /v1/changes, or null if it is no longer wanted. The items are sorted by their
+// listActions returns the response of GET /v1/changes, or null if it is no longer wanted. The items are sorted by
 // start, newest first, so that an action keeps its place while it continues.
 export async function listActions(options, isWanted) {
   const list = await longRead(`/v1/changes?${query(options)}`, isWanted);
@@ -39,7 +39,7 @@ export function effectOf({key, prefix, written, deleted}) {
   return prefix.endsWith('/') ? `${text} under ` : `${text} starting with `;
 }
 
-// periodOf returns when an action began and, if that is in a later second, when it ended.
+// periodOf returns when an action began, and also when it ended if that was in a later second.
 export function periodOf({key, first_revision, last_revision, time, last_time}) {
   const period = time === last_time ? formatTime(time) : `from ${formatTime(time)} until ${formatTime(last_time)}`;
   const isRepeated = key && first_revision < last_revision;

@@ -24,7 +24,7 @@ import {watchWhileVisible} from './watch.js';
 
 const updateIntervalMs = 1000;
 const electionIntervalMs = 150; // replaces updateIntervalMs while there is no leader
-const maxElectionMs = 10000; // after this, the cluster probably has no majority, which can last for a long time
+const maxElectionMs = 10000; // after this, the cluster probably has no majority, and may have none for a long time
 const memberListIntervalMs = 30000;
 const searchDelayMs = 100;
 
@@ -34,7 +34,7 @@ const isOpen = view => !$(`${view}-view`).hidden;
 
 const needsToken = () => !$('locked').hidden;
 
-// askForToken replaces the views with the login form. problem is the reason why the current token was rejected, if any.
+// askForToken replaces the views with the login form. problem is the reason the current token was rejected, if any.
 function askForToken(problem) {
   $('token-error').textContent = problem ? `This token does not work: ${problem}.` : '';
   $('locked').hidden = false;
@@ -64,7 +64,7 @@ function showView() {
   $('to-keys').ariaCurrent = isCluster ? null : 'page';
   $('to-cluster').ariaCurrent = isCluster ? 'page' : null;
   document.body.classList.toggle('reading', !!key);
-  document.body.classList.toggle('recent', view === 'recent'); // a narrow screen has no room for the keys next to it
+  document.body.classList.toggle('recent', view === 'recent'); // a narrow screen cannot fit the keys next to the list
 
   if (!isCluster) $('to-keys').href = key ? location.hash : '#keys'; // returns to the same key
   if (key !== selection.key) selectKey(key);
@@ -232,7 +232,7 @@ function nextIntervalMs() {
   return Date.now() - loop.leaderLostAtMs < maxElectionMs ? electionIntervalMs : updateIntervalMs;
 }
 
-// ---- The start.
+// ---- Startup.
 
 $('list').onscroll = redrawTree;
 $('list').onclick = onListClick;

@@ -1,5 +1,5 @@
-// Changes of the cluster, backups and tokens. Each dialog explains the effect, and offers no choice that would break
-// the majority.
+// Cluster changes, backups and tokens. Each dialog explains the effect, and offers no choice that would break the
+// majority.
 
 import {ask, copyButton, field} from './dialog.js';
 import {exportKeys} from './folder.js';
@@ -33,7 +33,8 @@ export function drawChangeButtons() {
     remove: mayChooseMember,
     backup: mayReadAll(),
     restore: mayWrite(''),
-    // The first token of a cluster would lock out all clients that have none, so it is left to the command line.
+    // The first token of a cluster would lock out all clients that have none, so creating it is left to the command
+    // line.
     token: rights.tokens && sessionStorage.getItem('token'),
   };
   for (const button of $('changes').querySelectorAll('button')) {
@@ -67,14 +68,14 @@ async function transferLeadership() {
   await sendRequest('/v1/leader', {method: 'POST', body: `{"to":${id}}`});
 }
 
-// removeMember asks for a member and removes it. It offers only members without which a majority is still up.
+// removeMember asks for a member and removes it. It offers only members whose removal leaves a majority up.
 async function removeMember() {
   const {voters, votersUp} = summarizeCluster();
   const remainingVoters = voters.length - 1;
   const newQuorum = quorumOf(remainingVoters);
   const leavesMajority = member => votersUp.filter(other => other.id !== member.id).length >= newQuorum;
 
-  // While a member is down, a healthy one is probably chosen by mistake. Only the command line can force that.
+  // While a member is down, removing a healthy one is probably a mistake. Only the command line can force that.
   const membersDown = members().filter(member => !isUp(member.id));
   const isAnyDown = membersDown.length > 0;
   const candidates = isAnyDown ? membersDown : members();
@@ -144,7 +145,7 @@ async function createToken() {
   await showForCopying(`Token ${nameInput.value}`, 'Copy the token now, because it is not shown again.', token);
 }
 
-// showForCopying shows a dialog with an instruction, a text, and a button that copies the text.
+// showForCopying shows a dialog with an instruction, some text, and a button that copies the text.
 function showForCopying(title, instruction, text) {
   return ask(title, [el('p', {}, instruction), el('p', {className: 'key'}, text), copyButton(() => text)]);
 }

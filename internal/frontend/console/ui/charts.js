@@ -1,4 +1,4 @@
-// Three charts of the last two minutes with the same time axis, which show how a change of the leader affects writes.
+// Three charts of the last two minutes on a shared time axis. They show how a leader change affects writes.
 
 import {$, currentMember, el, formatDuration, formatNumber, sendRequest} from './lib.js';
 import {memberName, summarizeCluster} from './members.js';
@@ -13,7 +13,7 @@ const plotRangeY = 85; // the distance between zero and the maximum
 const svgNamespace = 'http://www.w3.org/2000/svg';
 
 // writeBucketPatterns match the histogram buckets for writes through the HTTP and gRPC APIs, and capture the upper
-// bound and the count. They skip the bucket +Inf, because no request takes longer than the bound before it, 60 s.
+// bound and the count. They skip the +Inf bucket, because no request takes longer than the previous bound, 60 s.
 const writeBucketPatterns = [
   /^pontoon_http_request_duration_seconds_bucket\{method="PUT",route="\/(?:v1\/kv\/)?\{key\}",le="([\d.]+)"\} (\S+)/gm,
   /^grpc_server_handling_seconds_bucket\{grpc_method="(?:Put|Txn)",.*,le="([\d.]+)"\} (\S+)/gm,
@@ -61,7 +61,7 @@ export async function takeSample(includeLatency) {
   baseline.histogram = histogram;
 }
 
-// writeRate returns the writes per second since the baseline, or null if they are unknown.
+// writeRate returns the number of writes per second since the baseline, or null if it is unknown.
 function writeRate(revision, monotonicMs) {
   const isComparable = baseline.monotonicMs && revision >= baseline.revision;
   if (!isComparable) return null;

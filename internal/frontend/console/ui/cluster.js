@@ -81,7 +81,7 @@ function chooseScale(lastIndexes, leader, statuses) {
 }
 
 // chooseEntriesPerCell returns 1, 2 or 5 times a power of ten, so that the end of the shortest log, at lowestIndex, is
-// visible. It returns less if that is enough to show the whole log.
+// visible. It returns a smaller number if that is enough to show the whole log.
 function chooseEntriesPerCell(endIndex, lowestIndex) {
   const needed = Math.max(1, ((endIndex - lowestIndex) * scaleMargin) / cellsPerLog);
   const powerOfTen = 10 ** Math.floor(Math.log10(needed));
@@ -141,7 +141,7 @@ function rowClass(id, leaderID) {
   return id === leaderID ? 'leader' : '';
 }
 
-// describeState returns a member's role and term, or for how long it has not responded.
+// describeState returns a member's role and term, or how long it has been unresponsive.
 function describeState(member, leaderID) {
   const {status = {}, receivedAt} = polls.get(member.id) || {};
   if (!isUp(member.id)) {
@@ -193,7 +193,7 @@ function drawFigures(row, id, lastIndex, scale) {
     Version: status.version || '–',
   };
   for (const [i, [name, text]] of Object.entries(figures).entries()) {
-    cells[i].dataset.name = name; // shown on narrow screens, which have no table head
+    cells[i].dataset.name = name; // shown on narrow screens, which have no table header
     setText(cells[i], text);
   }
 }

@@ -18,12 +18,12 @@ const strip = el(
 );
 document.querySelector('header').after(strip);
 
-// The address on the terminal ends with a secret. It is kept for this tab only, and removed from the address.
+// The URL printed in the terminal ends with a secret, which is kept for this tab only and removed from the URL.
 const secret = location.hash.match(/^#cluster\/(\w+)$/)?.[1];
 if (secret) history.replaceState(null, '', '#cluster');
 
-// send sends a request to the demo and returns its state, which is the type state in internal/cli/demo/server.go. If
-// the request fails, the result has only two fields: hasEnded if the demo is gone, and isForbidden for a wrong token.
+// send sends a request to the demo and returns its state (the type state in internal/cli/demo/server.go). If the
+// request fails, the result has only two fields: hasEnded if the demo is gone, and isForbidden for a wrong token.
 async function send(method, action, token = sessionStorage.getItem('demo')) {
   const options = {method, cache: 'no-store', headers: {Authorization: `Bearer ${token}`}};
   const response = await fetch(`/demo/${action}`, options).catch(() => null);

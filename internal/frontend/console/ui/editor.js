@@ -7,10 +7,10 @@ import {$, el, formatNumber, keyPath, keyText, readEntries, toKey, writeKey} fro
 import {warning} from './plan.js';
 import {selection} from './selection.js';
 
-// drafts maps a key to {base, text}. It keeps unsaved edits when the editor closes, or the user selects another key.
+// drafts maps a key to {base, text}. It keeps unsaved edits when the editor closes or the user selects another key.
 export const drafts = new Map();
 
-// openEditor replaces the right pane with the editor, which starts with a text below a heading.
+// openEditor replaces the right pane with the editor, which initially shows text below heading.
 export function openEditor({base, isNewKey = false, heading, text, onSaved, onClose}) {
   selection.editor = {
     base, // the entry that is being edited, or null if the key does not exist
@@ -95,8 +95,7 @@ function finish(editor, key) {
 
 // ---- Saving.
 
-// save writes the edited text if the key still has the entry replaced, or if replaced is null and the key does not
-// exist.
+// save writes the edited text only if replaced is still the key's entry. If replaced is null, the key must not exist.
 async function save(replaced) {
   const {editor} = selection;
   const key = editedKey();
@@ -130,7 +129,7 @@ async function confirmInvalidJSON(syntaxError) {
   return (await ask('Save invalid JSON?', content, 'Keep editing', 'Save anyway')) === 'Save anyway';
 }
 
-// writeOver sends the conditional write. JSON that was compact stays so, although the editor shows it indented.
+// writeOver sends the conditional write. JSON that was compact stays compact, although the editor shows it indented.
 function writeOver(replaced, key, text) {
   const wasCompactJSON = replaced && isJSON(replaced) && compactJSON(replaced.value) === replaced.value;
   const condition = replaced ? {'If-Match': `"${replaced.mod_revision}"`} : {'If-None-Match': '*'};

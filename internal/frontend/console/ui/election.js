@@ -60,7 +60,7 @@ function hasElectionStarted(leader, term) {
 
 const votedForItself = status => status.vote === status.id;
 
-// reconstructElection returns the latest election according to the members, which keep their votes. So this page can
+// reconstructElection returns the latest election according to the members. They keep their votes, so this page can
 // also show an election that took place before it was opened.
 function reconstructElection(leader, term, statuses) {
   const voted = statuses.filter(status => status.term === term && status.vote).sort(byID);
@@ -156,7 +156,7 @@ function ballotElement(term, votes, summary) {
 
 // candidateRow returns a candidate's result in one term. supporters are the IDs of the members that voted for it.
 function candidateRow(term, candidate, supporters, summary) {
-  // The quorum may have changed since the election, but a leader had the majority of that time.
+  // The quorum may have changed since the election, but a candidate that became leader had a majority at the time.
   const becameLeader = term === election.term && candidate === election.leader;
   const hasMajority = supporters.length >= summary.quorum || becameLeader;
   const result = hasMajority ? 'has the majority' : `${supporters.length} of ${summary.quorum} needed`;

@@ -12,7 +12,7 @@ export function factsLine() {
   return line;
 }
 
-// entryFacts returns the facts about the selected entry, or the reason why there is none.
+// entryFacts returns the facts about the selected entry, or the reason there is no entry.
 function entryFacts() {
   const {key, entry, history} = selection;
   if (entry === undefined) return ['Loading…'];

@@ -43,7 +43,7 @@ export function brokenJSONReason(before, after) {
 // encoding alone is not enough, because small protobuf messages are often valid UTF-8.
 export const isBinary = entry => entry.value === undefined || /[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(entry.value);
 
-// isPlain reports whether a text field preserves a value. Text fields replace carriage returns.
+// isPlain reports whether a text field would preserve a value. Text fields replace carriage returns.
 export const isPlain = entry => !isBinary(entry) && !entry.value.includes('\r');
 
 // bestFormat returns the format in which a value is easiest to read: text, json or hex.
@@ -74,7 +74,7 @@ function stringsOf(entry) {
   return text.match(/[^\p{C}\p{Zl}\p{Zp}\ufffd]{3,}/gu) ?? [];
 }
 
-// compactJSON removes the white space between JSON tokens. It does not parse the JSON, which would change long numbers.
+// compactJSON removes the white space between JSON tokens. It avoids parsing, which would change long numbers.
 export const compactJSON = json => json.replace(/("(?:[^"\\]|\\.)*")|\s+/g, '$1');
 
 // indentJSON returns JSON with one field or element on each line. Like compactJSON, it works token by token.

@@ -1,11 +1,11 @@
-// The verdict, the problems, the reach of undo and the latest backup. The rules are those of pontoon status, in
-// internal/cli/survey.go.
+// The verdict, the problems, how far back undo reaches, and the latest backup. The rules are those of pontoon status,
+// in internal/cli/survey.go.
 
 import {$, el, formatDuration, plural, setText} from './lib.js';
 import {findLeader, memberName, members, polls} from './members.js';
 import {formatTime} from './times.js';
 
-const maxClockSkewSeconds = 60; // a backup that is dated further in the future causes a warning
+const maxClockSkewSeconds = 60; // a backup that is dated further than this in the future causes a warning
 
 // drawHealth updates the health section, once every member has been polled.
 export function drawHealth() {

@@ -20,8 +20,8 @@ export async function openHelp() {
   drawLanguages(await getJSON('/ui/examples.json'));
 }
 
-// drawLanguages shows a button for each program. endpoints is the text in the programs that this cluster's client URLs
-// replace.
+// drawLanguages shows a button for each program. endpoints is the placeholder in the programs that is replaced with
+// this cluster's client URLs.
 function drawLanguages({endpoints, programs}) {
   const urls = [...clientURLs.values()].filter(Boolean).join() || memberURL();
   const buttons = programs.map(program => {

@@ -23,7 +23,7 @@ export function setText(node, text) {
 const highlightMs = 1500;
 const highlights = new WeakMap(); // the latest animation of each node
 
-// highlight marks a node that changed ageMs ago, and fades out. If it is given a part, it colors only that part's text.
+// highlight gives a fading color to a node that changed ageMs ago. If part is given, only that part's text is colored.
 export function highlight(node, ageMs = 0, part = null) {
   highlights.get(node)?.cancel();
   if (ageMs > highlightMs) return;
@@ -41,7 +41,7 @@ export const formatNumber = n => integerFormat.format(n);
 export const plural = (n, noun) => `${formatNumber(n)} ${noun}${n === 1 ? '' : 's'}`;
 export const inWords = n => ['no', 'one', 'two', 'three', 'four', 'five', 'six', 'seven'][n] || String(n);
 
-// formatSize returns a text such as "1.5 kB".
+// formatSize returns text such as "1.5 kB".
 export function formatSize(bytes) {
   const units = ['B', 'kB', 'MB', 'GB'];
   let exponent = 0;
@@ -51,7 +51,7 @@ export function formatSize(bytes) {
   return `${digits} ${units[exponent]}`;
 }
 
-// formatDuration returns a text such as "3 min".
+// formatDuration returns text such as "3 min".
 export function formatDuration(seconds) {
   const minutes = seconds / 60;
   const hours = seconds / 3600;
@@ -61,8 +61,8 @@ export function formatDuration(seconds) {
   return `${Math.round(hours / 24)} days`;
 }
 
-// ---- Keys. A key is a string with one character per byte. So binary keys need no special treatment, and the operator
-// < compares keys in the order of the store.
+// ---- Keys. A key is a string with one character per byte, so binary keys need no special treatment, and the <
+// operator orders keys as the store does.
 
 const bytesToKey = bytes => Array.from(bytes, byte => String.fromCharCode(byte)).join('');
 const keyToBytes = key => Uint8Array.from(key, character => character.charCodeAt(0));
@@ -70,7 +70,7 @@ const isASCII = text => /^[\0-\x7f]*$/.test(text);
 const hexOf = character => character.charCodeAt(0).toString(16).padStart(2, '0');
 const escapeByte = character => `\\x${hexOf(character)}`;
 
-// toKey returns the key that consists of a text's UTF-8 bytes.
+// toKey returns the key that consists of the UTF-8 bytes of text.
 export const toKey = text => (isASCII(text) ? text : bytesToKey(new TextEncoder().encode(text)));
 
 // keyOf returns the key of an entry in a response.
@@ -155,8 +155,8 @@ function throwNoResponse() {
 }
 
 // sendRequest sends a request, and returns a successful response. Otherwise it throws an error that has either the
-// field silent, or the status and the fields of the response's problem details. Status 401 also raises the window's
-// event 'unauthorized', whose detail is the reason why the token was rejected, or null if there was no token.
+// field silent, or the status and the fields of the response's problem details. Status 401 also dispatches an
+// 'unauthorized' event on the window, whose detail is the reason the token was rejected, or null if there was no token.
 export async function sendRequest(path, {url = currentMember.url, ...options} = {}) {
   const headers = {Accept: 'application/json', ...options.headers};
   const token = sessionStorage.getItem('token');
@@ -180,8 +180,8 @@ export async function getJSON(path, options) {
   return response.text().then(parse).catch(throwNoResponse);
 }
 
-// parse is JSON.parse with exact member IDs. They have up to 64 bits, but a number has only 53, so longer IDs become
-// strings. The pattern cannot match inside a string, where quotes are escaped.
+// parse is like JSON.parse, but keeps member IDs exact. They have up to 64 bits, but a number has only 53, so longer
+// IDs become strings. The pattern cannot match inside a string, where quotes are escaped.
 function parse(json) {
   const quoteIfLong = (field, name, id) => (Number.isSafeInteger(Number(id)) ? field : `${name}"${id}"`);
   return JSON.parse(json.replace(/("(?:id|leader|vote)":\s*)(\d+)/g, quoteIfLong));
@@ -190,7 +190,7 @@ function parse(json) {
 // byID orders members or their statuses.
 export const byID = (a, b) => Number(BigInt(a.id) - BigInt(b.id));
 
-// isLongID reports whether a member ID needs more space than a digit or two, as the IDs from etcd do.
+// isLongID reports whether a member ID needs more space than a digit or two, as IDs from etcd do.
 export const isLongID = id => String(id).length > 2;
 
 // explainError returns the reason for a failed request, and what to do about it, as the end of a sentence.
@@ -199,7 +199,7 @@ export const explainError = error => (error.hint ? `${error.message}; ${error.hi
 // listKeys reads this member's data without asking the leader. Newer changes arrive with the watch.
 export const listKeys = options => getJSON(`/v1/kv?${query({...options, consistency: 'stale'})}`);
 
-// readEntries reads the entries from the first to the last key, or only the first.
+// readEntries reads the entries from the key first through the key last, which defaults to first.
 export async function readEntries(first, last = first) {
   const page = await listKeys({start: first, end: `${last}\0`});
   return page.items;

@@ -1,5 +1,4 @@
-// Loads the names in the tree's folders: at the start, when a folder is opened, and while the store is too busy to
-// watch.
+// Loads the names in the tree's folders: at startup, when a folder is opened, and while the store is too busy to watch.
 
 import {currentMember, keyOf, listKeys, toKey} from './lib.js';
 import {invalidateCountsBefore, invalidatePreviews, setPreview} from './previews.js';
@@ -9,7 +8,7 @@ import {expandedPrefixes, finishLoading, folders, isLoading, maxNames, newFolder
 import {redrawTree} from './treeview.js';
 
 export const namesPerPage = 10000;
-const maxOpenScopes = 5; // the number of a token's prefixes that are open at the start
+const maxOpenScopes = 5; // the number of a token's prefixes that are opened at startup
 const minPollGapMs = 1900; // pollWhileBusy is called once per second, so it polls every two seconds
 const minReloadGapMs = 2000; // plus 1 ms for each name in the folder
 

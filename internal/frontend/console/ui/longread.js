@@ -3,10 +3,10 @@
 
 import {getJSON} from './lib.js';
 
-let queue = Promise.resolve(); // is resolved when all requests so far have ended
+let queue = Promise.resolve(); // resolves when all requests so far have ended
 let currentRequest = new AbortController();
 
-// longRead returns the response to a GET request, or null if isWanted returns false when it is the request's turn.
+// longRead returns the response to a GET request, or null if isWanted returns false when the request's turn comes.
 export function longRead(path, isWanted) {
   const response = queue.then(() => readWhileWanted(path, isWanted));
   queue = Promise.allSettled([response]).then(() => {});

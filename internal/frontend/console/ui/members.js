@@ -63,14 +63,14 @@ async function pollPeer(id, delayMs) {
 // knownStatuses returns the latest status of each member that has one, even if the member no longer responds.
 export const knownStatuses = () => [...polls.values()].map(poll => poll.status).filter(Boolean);
 
-// findLeader returns the leader's status, or undefined if no status is a leader's. A former leader needs a moment to
-// notice the new one, so the highest term counts.
+// findLeader returns the leader's status, or undefined if none of the statuses is from a leader. A former leader needs
+// a moment to notice the new one, so the highest term wins.
 export function findLeader(statuses) {
   const leaders = statuses.filter(status => status.role === 'leader');
   return leaders.sort((a, b) => b.term - a.term)[0];
 }
 
-// switchMember sends the requests of this page to another member from now on. It tests each member with a request for
+// switchMember directs this page's future requests to another member. It tests each member with a request for
 // probePath, and returns currentMember, or null if no member passes.
 export async function switchMember(probePath) {
   const otherURLs = otherMembers().map(([, url]) => url);
@@ -112,20 +112,20 @@ export async function loadMemberTable() {
 }
 
 // members returns all members according to the one in use, ordered by ID. Each has at least an id, a role ('voter' or
-// 'learner') and active, which is true if the member in use reaches it.
+// 'learner') and active, which is true if the member in use can reach it.
 export function members() {
   if (!currentMember.status) return [];
   const role = currentMember.status.role === 'learner' ? 'learner' : 'voter';
   return [...currentMember.status.peers, {id: currentMember.id, role, active: true}].sort(byID);
 }
 
-// isUp reports whether the member in use reaches a member, or that member's status has just arrived.
+// isUp reports whether the member in use can reach a member, or whether that member's status has just arrived.
 export function isUp(id) {
   if (members().some(member => member.id === id && member.active)) return true;
   return Date.now() - polls.get(id)?.receivedAt < maxStatusAgeMs;
 }
 
-// quorumOf returns how many of voterCount voters are a majority.
+// quorumOf returns the size of a majority of voterCount voters.
 export const quorumOf = voterCount => Math.floor(voterCount / 2) + 1;
 
 // summarizeCluster returns a summary of the cluster's state.
@@ -144,7 +144,7 @@ export function summarizeCluster() {
   };
 }
 
-// describeCluster returns two texts for a summary: the state of the cluster, and what that state means for clients.
+// describeCluster returns two strings for a summary: the state of the cluster, and what that state means for clients.
 export function describeCluster(summary) {
   if (summary.voters.length === 1) {
     return [

@@ -9,7 +9,7 @@ import {updateSubscription} from './subscription.js';
 import {countRows, folders, indexOf, openPrefixes, prefixesOf, rowAt, topFolder, tree} from './tree.js';
 import {redrawTree} from './treeview.js';
 
-// prefixAtCursor returns the prefix of the folder that has the cursor, or that contains the key that has it.
+// prefixAtCursor returns the prefix of the folder at the cursor, or of the folder that contains the key at the cursor.
 export const prefixAtCursor = () => tree.cursor.slice(0, tree.cursor.lastIndexOf('/') + 1);
 
 // revealKey opens the folders that contain a key, and moves the cursor to it.

@@ -7,7 +7,7 @@ const messageDurationMs = 10000;
 
 let message = {text: '', className: '', shownUntilMs: 0};
 
-// showMessage shows a text for a few seconds.
+// showMessage shows text for a few seconds.
 export function showMessage(text, className = '') {
   message = {text, className, shownUntilMs: Date.now() + messageDurationMs};
   drawNotice();

@@ -33,7 +33,7 @@ export function describePlan(plan) {
   return parts;
 }
 
-// describeTotals summarizes a plan with several groups, because the values of the first may fill the screen.
+// describeTotals summarizes a plan with several groups, because the first group's values may fill the screen.
 function describeTotals(plan) {
   const groups = Object.keys(groupHeadings).filter(group => plan[group].count > 0);
   const sentences = groups.map(group => `${groupHeadings[group](plural(plan[group].count, 'key'))}.`);
@@ -46,7 +46,8 @@ export function describeKeys(plan) {
   return Object.entries(groupHeadings).flatMap(([group, heading]) => describeGroup(plan[group], heading, values));
 }
 
-// describeCandidates returns a button for each delete that the user may have meant. It calls select with its action.
+// describeCandidates returns a button for each delete that the user may have meant. Each button calls select with its
+// action.
 export function describeCandidates({candidates, candidate_count}, select) {
   const parts = [
     el('h3', {}, `${plural(candidate_count, 'delete')} can be undone. Select a delete to see its plan.`),
@@ -117,8 +118,8 @@ function describeFolders(keys, count) {
   return el('ul', {className: 'folders'}, ...lines.map(line => el('li', {}, line)));
 }
 
-// countByFolder returns the number of keys in the folder that contains all of them, and under each of its subfolders.
-// The keys of the map are phrases such as "under app/jobs/".
+// countByFolder returns the number of keys directly in the folder that contains all of them, and under each of its
+// subfolders. The keys of the map are phrases such as "under app/jobs/".
 function countByFolder(keys) {
   const parent = parentsOf(keys[0] ?? '').findLast(folder => keys.at(-1).startsWith(folder)) ?? '';
   const inParent = parent ? `directly in ${keyText(parent)}` : 'outside any folder';

@@ -16,11 +16,11 @@ import {folders, indexOf, parentOf, prefixesOf, removeID, tree} from './tree.js'
 //   changedAtMs    when the page last saw it change, for the highlight
 export const previews = new Map();
 
-// latestCountRevision is the latest revision that has created or deleted any key. It replaces countRevision for folders
+// latestCountRevision is the latest revision that created or deleted any key. It replaces countRevision for folders
 // that have no preview yet.
 let latestCountRevision = 0;
 
-// setPreview updates the fields of a preview, unless it is newer than their revision.
+// setPreview updates the fields of a preview, unless the preview has a later revision than the fields.
 export function setPreview(id, fields) {
   const previous = previews.get(id);
   if (!previous) {

@@ -8,7 +8,7 @@ import {undoChange} from './undo.js';
 
 const maxRows = 50;
 
-// A request may make the member read its whole history. So the pause after a request is at least minPauseMs, and at
+// A request may make the member read its whole history, so the pause after a request is at least minPauseMs, and at
 // least pauseFactor times as long as the request took.
 const minPauseMs = 2000;
 const pauseFactor = 10;
@@ -16,7 +16,7 @@ const pauseFactor = 10;
 const rows = new Map(); // maps the first revision of an action to its row
 const state = {
   loading: false, // whether a request is in progress
-  pauseEndMs: 0, // the time of performance.now() before which no request is sent
+  pauseEndMs: 0, // the performance.now() time before which no request is sent
   shownVersion: '', // the result of currentVersion when the rows were requested
 };
 
@@ -24,8 +24,8 @@ const onlyDeletes = () => $('only-deletes').checked;
 const isDialogOpen = () => document.querySelector('dialog[open]') !== null;
 const isVisible = () => !document.hidden && $('recent').offsetParent !== null && !isDialogOpen();
 
-// currentVersion returns a string that changes whenever the rows may change. It includes the date because the rows
-// say "today".
+// currentVersion returns a string that changes whenever the rows may have changed. It includes the date because the
+// rows say "today".
 function currentVersion() {
   const {id, revision, history} = currentMember.status;
   return [onlyDeletes(), id, revision, history?.since, new Date().toDateString()].join();

@@ -1,10 +1,10 @@
-// What the token of this page may do (GET /v1/whoami).
+// What this page's token may do (GET /v1/whoami).
 
 import {getJSON, keyText, toKey} from './lib.js';
 
 const maxListedPrefixes = 3;
 
-// rights allows everything until learnRights has finished.
+// rights allows everything until loadRights has finished.
 export const rights = {
   name: undefined, // the token's name
   grants: [{prefix: '', access: 'write'}], // access is 'read' or 'write', which includes reading

@@ -12,7 +12,7 @@ const minReloadGapMs = 10000;
 
 let allKeysLoaded; // the promise of the latest loadAllKeys
 
-// search replaces the tree with the keys that contain a text. An empty text ends the search.
+// search replaces the tree with the keys that contain text. An empty string ends the search.
 export async function search(text) {
   const lowerCase = toKey(text).toLowerCase();
   const result = newFolder({isFlat: true, matches: key => key.toLowerCase().includes(lowerCase)});

@@ -28,11 +28,11 @@ export function newFolder(fields) {
     prefix: '',
     isFlat: false, // it lists whole keys, and has no subfolders
     listsScopes: false, // it lists the prefixes that the token can read
-    ids: [], // of its rows, in the order of the store
-    revision: 0, // at which the IDs were read
+    ids: [], // the IDs of its rows, in the store's order
+    revision: 0, // the revision at which the IDs were read
     isTruncated: false, // the store has more names
     isKnown: false, // the IDs have been loaded, though they may be loading again
-    pendingChanges: [], // reported by the watch while the folder is loading; null afterwards
+    pendingChanges: [], // the changes that the watch reports while the folder is loading; null afterward
     requestedAtMs: performance.now(),
     isOutdated: false, // only for allKeys: the watch may have skipped some changes
     matches: null, // only for searchResult: a function that reports whether a key belongs in it
@@ -48,7 +48,7 @@ export const topFolder = () => tree.searchResult || folders.get('');
 // expandedPrefixes returns the prefixes of the root and of all open folders.
 export const expandedPrefixes = () => ['', ...openPrefixes];
 
-// isSubfolder reports whether the row with this ID in a folder is a folder itself.
+// isSubfolder reports whether the row with this ID in a folder is itself a folder.
 export function isSubfolder(folder, id) {
   if (folder.isFlat || id === folder.prefix) return false;
   return id.endsWith('/') || folder.listsScopes;
@@ -111,7 +111,7 @@ const countRowsOfAll = subfolders => subfolders.reduce((sum, subfolder) => sum +
 
 // rowAt returns the row at an index, or null if there is none.
 export function rowAt(index, folder = topFolder(), depth = 0) {
-  let position = index; // without the rows of the subfolders that come before the row
+  let position = index; // excludes the rows of the subfolders that come before the row
   for (const subfolder of openSubfolders(folder)) {
     const start = positionIn(folder, subfolder.prefix);
     if (position <= start) break;

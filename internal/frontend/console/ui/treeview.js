@@ -1,4 +1,4 @@
-// The left pane: the number of keys, and their tree, or a message if it is empty.
+// The left pane: the number of keys and the tree, or a message if the tree is empty.
 
 import {$, curlExample, el, formatNumber, plural, setText} from './lib.js';
 import {loadPreviews, previews} from './previews.js';

@@ -26,7 +26,7 @@ const unknownBackup = 'BACKUP'; // stands for a backup's name in a command
 // undoChange offers the undo that a request describes. It reports whether the undo was applied.
 export const undoChange = request => new UndoDialog({fields: [], read: () => ({request})}).run();
 
-// undoKeys offers to undo a change of {key} or {prefix}, or of a folder above it, which may no longer exist.
+// undoKeys offers to undo a change to a {key} or {prefix}, or to a folder above it, which may no longer exist.
 export const undoKeys = target => new UndoDialog(new ChangePicker(target)).run();
 
 // pathOf returns the key of a {key}, or the prefix of a {prefix}.
@@ -69,7 +69,7 @@ class ChangePicker {
   }
 }
 
-// optionsForTarget returns an option for each recent change of a {key} or {prefix}, or undefined if the options are no
+// optionsForTarget returns an option for each recent change to a {key} or {prefix}, or undefined if the options are no
 // longer wanted.
 function optionsForTarget({key, prefix}, isWanted) {
   return key ? optionsForKey(key, isWanted) : optionsForFolder(prefix, isWanted);
@@ -99,13 +99,14 @@ function optionForAction(action) {
 // UndoDialog shows the plan for the user's choice, and applies the plan when the user confirms it.
 class UndoDialog {
   overwriteCheckbox = el('input', {id: 'undo-overwrite', type: 'checkbox'});
-  // The plan gets the focus, because in a field, a repeat of the Enter key that opened the dialog would confirm it.
+  // The plan gets the focus, because in a field, a repeat of the Enter key that opened the dialog would confirm the
+  // undo.
   output = el('div', {id: 'undo-plan', role: 'status', tabIndex: -1, autofocus: true});
   failure = el('p', {id: 'undo-failure', className: 'warning', role: 'alert'});
   plannedRequest = null; // the request that applies the plan on the screen, or null if there is nothing to apply
   lookedUpAction = null; // the action of that plan, if the member has chosen it
   generation = 0; // increases with each choice and when the dialog closes, so that earlier responses are ignored
-  picker; // a ChangePicker, or an object with its fields and read that never asks for a lookup
+  picker; // a ChangePicker, or an object with fields and a read method that never asks for a lookup
 
   constructor(picker) {
     this.picker = picker;
@@ -170,13 +171,13 @@ class UndoDialog {
     }
   }
 
-  // updateFromButton is update for the buttons in the output, which disappear and would lose the focus.
+  // updateFromButton is like update, but first moves the focus to the output, because the buttons in it disappear.
   updateFromButton() {
     this.output.focus();
     this.update();
   }
 
-  // withOverwrite adds the option overwrite to a request if its checkbox is checked.
+  // withOverwrite adds the overwrite option to a request if its checkbox is checked.
   withOverwrite(request) {
     return this.overwriteCheckbox.checked ? `${request}&overwrite=true` : request;
   }
@@ -295,7 +296,7 @@ async function apply(request) {
   }
 }
 
-// describeFailure says why applying a plan failed, and whether it may have been applied nevertheless.
+// describeFailure says why applying a plan failed, and whether it may have been applied anyway.
 function describeFailure(error) {
   const mayBeApplied = error.outcome !== 'not_applied' && error.outcome !== 'applied';
   const summary = mayBeApplied ? 'The undo may or may not have been applied' : 'The undo failed';

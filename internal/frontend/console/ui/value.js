@@ -27,7 +27,7 @@ import {currentTime} from './times.js';
 import {historySection, maxVersions} from './versions.js';
 
 const retryDelayMs = 1000;
-const tooManyRequests = 429; // this HTTP status and all higher ones are temporary
+const tooManyRequests = 429; // this HTTP status and all higher ones indicate temporary errors
 
 // ---- Loading and changes.
 
@@ -94,7 +94,7 @@ async function retryWhileSelected(key, send) {
   return null;
 }
 
-// applyToSelection applies a watch event of the selected key.
+// applyToSelection applies a watch event for the selected key.
 export function applyToSelection(event) {
   if (selection.entry === undefined) {
     selection.pendingChanges.push(event);
@@ -183,7 +183,7 @@ function formatChooser() {
   return fieldset;
 }
 
-// editButton returns the button, or the reason why the value cannot be edited.
+// editButton returns the button, or the reason the value cannot be edited.
 function editButton() {
   const {key, entry} = selection;
   if (!mayWrite(key)) return el('span', {className: 'quiet'}, 'Your token can only read this key');
@@ -195,7 +195,8 @@ function editButton() {
 
 const mayEdit = () => mayWrite(selection.key) && (!selection.entry || isPlain(selection.entry));
 
-// editSelection opens the editor with a text. Without one, it continues a draft, or starts with the current value.
+// editSelection opens the editor with the given text. Without text, it resumes a draft or starts with the current
+// value.
 export function editSelection(text) {
   const {key, entry} = selection;
   if (!key || entry === undefined || !mayEdit()) return;
@@ -223,7 +224,7 @@ export function editNewKey() {
   input.focus();
 }
 
-// updateEditor reacts to a change of the selected key. The new value replaces the old one, unless an edit would be
+// updateEditor reacts to a change to the selected key. The new value replaces the old one, unless an edit would be
 // lost.
 function updateEditor() {
   const {editor, entry} = selection;
@@ -232,7 +233,7 @@ function updateEditor() {
   else drawConflict(entry);
 }
 
-// closeEditor shows the value again. An unsaved text is kept as a draft.
+// closeEditor shows the value again. Unsaved text is kept as a draft.
 export function closeEditor() {
   selection.editor = null;
   document.body.classList.toggle('reading', !!selection.key);

@@ -10,7 +10,7 @@ import {undoKeys} from './undo.js';
 export const maxVersions = 20;
 
 // historySection returns the list of versions. onRestore receives the text of the version that the user wants to
-// restore; if it is null, no version can be restored.
+// restore; if onRestore is null, no version can be restored.
 export function historySection(onRestore) {
   const versions = selection.history;
   const list = el('ol', {className: 'history'});
