@@ -181,9 +181,10 @@ func (b *block) searchChanged(revision int64, span record.Span) iter.Seq2[int, i
 	}
 
 	return func(yield func(key, at int) bool) {
-		matches := 0
+		matches, others := 0, 0
 		for key, at := range b.changedAfter(revision) {
 			if !span.Contains(b.bases[key].Key()) {
+				others++
 				continue
 			}
 			matches++
@@ -191,10 +192,20 @@ func (b *block) searchChanged(revision int64, span record.Span) iter.Seq2[int, i
 				return
 			}
 		}
-		if sorted == nil && matches <= maxLookup { // an index would probably have helped
-			b.index.wasted.Add(int64(b.events))
+		indexCouldHelp := others > 0 && matches <= maxLookup
+		if sorted == nil && indexCouldHelp {
+			b.index.wasted.Add(b.scanLength(revision))
 		}
 	}
+}
+
+// scanLength estimates how many keys or events changedAfter reads.
+func (b *block) scanLength(revision int64) int64 {
+	if revision < b.first {
+		return int64(len(b.bases))
+	}
+	fraction := float64(b.last-revision) / float64(b.last-b.first+1)
+	return int64(fraction * float64(b.events))
 }
 
 func (b *block) extent() (first, last int64, events int) { return b.first, b.last, b.events }

@@ -102,46 +102,42 @@ func TestSearchSkipsOtherKeys(t *testing.T) {
 	}
 }
 
-// Repeated reads of a few keys at an old revision index the blocks, and get the same result with the index as without.
-// Reads of many keys do not build an index, because they cannot use it.
-func TestRewindIndexesOnlyForFewKeys(t *testing.T) {
-	s := newStore(Limits{Total: 1 << 30, Block: 1 << 30})
-	s.put("few/a", "old")
-	revision := s.revision
-	for i := range maxLookup + 1 {
-		s.put(fmt.Sprint("many/", i), "")
-	}
-	s.put("few/a", "new", "newer")
-	s.put("few/b", "new")
+// Repeated reads at an old revision index a block only if that saves time, and get the same result either way.
+func TestRewindIndexesOnlyIfUseful(t *testing.T) {
+	const manyKeys = maxLookup + 1
+	for _, row := range []struct {
+		name, prefix string
+		changesAgo   int64
+		steps        int
+		indexed      bool
+	}{
+		{"few keys", "few/", 2*manyKeys + 2, 2, true},
+		{"few keys beside one busy key", "few/", manyKeys + 2, 2, true},
+		{"few keys at a recent revision", "few/", 10, 2, false},
+		{"too many keys for a lookup", "many/", 2*manyKeys + 2, manyKeys, false},
+		{"all keys", "", manyKeys + 2, 3, false},
+	} {
+		s := newStore(Limits{Total: 1 << 30, Block: 1 << 30})
+		s.put("few/a", "old")
+		for i := range manyKeys {
+			s.put(fmt.Sprint("many/", i), "")
+		}
+		s.put("busy", make([]string, manyKeys)...)
+		s.put("few/a", "new")
+		s.put("few/b", "new")
 
-	rewind := func(prefix string) (steps []string) {
-		for step := range s.read().Rewind(revision, record.Prefix(prefix)) {
-			if step.Delete {
-				steps = append(steps, "delete "+step.Record.Key())
-			} else {
-				steps = append(steps, fmt.Sprintf("put %s=%s", step.Record.Key(), step.Record.Entry().Value))
+		rewind := func() []Step { return slices.Collect(s.read().Rewind(s.revision-row.changesAgo, record.Prefix(row.prefix))) }
+		first := rewind()
+		if len(first) != row.steps {
+			t.Errorf("%s: rewinding took %d steps, want %d", row.name, len(first), row.steps)
+		}
+		for range 4 * scansPerSort {
+			if got := rewind(); !slices.Equal(got, first) {
+				t.Fatalf("%s: a repeated rewind has the steps %v, want %v", row.name, got, first)
 			}
 		}
-		return steps
-	}
-	indexed := func() bool { return s.archive.last.index.mu.sorted != nil }
-
-	for range 2 * scansPerSort {
-		if got := len(rewind("many/")); got != maxLookup+1 {
-			t.Fatalf("rewinding many/ took %d steps, want %d", got, maxLookup+1)
+		if got := s.archive.last.index.mu.sorted != nil; got != row.indexed {
+			t.Errorf("%s: the block is indexed: %t, want %t", row.name, got, row.indexed)
 		}
-	}
-	if indexed() {
-		t.Error("rewinding many/ indexed the block, want no index")
-	}
-
-	want := []string{"put few/a=old", "delete few/b"}
-	for range 2 * scansPerSort {
-		if got := rewind("few/"); !slices.Equal(got, want) {
-			t.Fatalf("the steps that rewind few/ are %q, want %q (indexed: %t)", got, want, indexed())
-		}
-	}
-	if !indexed() {
-		t.Error("rewinding few/ did not index the block, want an index")
 	}
 }
