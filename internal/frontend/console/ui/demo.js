@@ -20,7 +20,7 @@ document.querySelector('header').after(strip);
 
 // The URL printed in the terminal ends with a secret, which is kept for this tab only and removed from the URL.
 const secret = location.hash.match(/^#cluster\/(\w+)$/)?.[1];
-if (secret) history.replaceState(null, '', '#cluster');
+if (secret) window.history.replaceState(null, '', '#cluster');
 
 // send sends a request to the demo and returns its state (the type state in internal/cli/demo/server.go). If the
 // request fails, the result has only two fields: hasEnded if the demo is gone, and isForbidden for a wrong token.

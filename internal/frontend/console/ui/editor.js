@@ -95,12 +95,12 @@ function finish(editor, key) {
 
 // ---- Saving.
 
-// save writes the edited text only if replaced is still the key's entry. If replaced is null, the key must not exist.
-async function save(replaced) {
+// save writes the edited text if the key still has the expected entry. If expected is null, the key must not exist.
+async function save(expected) {
   const {editor} = selection;
   const key = editedKey();
   const text = editedText();
-  const syntaxError = brokenJSONReason(replaced, {value: text});
+  const syntaxError = brokenJSONReason(expected, {value: text});
   if (syntaxError && !(await confirmInvalidJSON(syntaxError))) {
     $('edit-value')?.focus();
     return;
@@ -109,7 +109,7 @@ async function save(replaced) {
 
   editor.isSaving = true;
   try {
-    const response = await writeOver(replaced, key, text);
+    const response = await writeOver(expected, key, text);
     if (key === selection.key) editor.onSaved({type: 'put', entry: await response.json()});
   } catch (error) {
     if (selection.editor !== editor) return;
@@ -130,12 +130,12 @@ async function confirmInvalidJSON(syntaxError) {
 }
 
 // writeOver sends the conditional write. JSON that was compact stays compact, although the editor shows it indented.
-function writeOver(replaced, key, text) {
-  const wasCompactJSON = replaced && isJSON(replaced) && compactJSON(replaced.value) === replaced.value;
-  const condition = replaced ? {'If-Match': `"${replaced.mod_revision}"`} : {'If-None-Match': '*'};
+function writeOver(expected, key, text) {
+  const wasCompactJSON = expected && isJSON(expected) && compactJSON(expected.value) === expected.value;
+  const condition = expected ? {'If-Match': `"${expected.mod_revision}"`} : {'If-None-Match': '*'};
   return writeKey('PUT', key, {
     body: wasCompactJSON && isJSON({value: text}) ? compactJSON(text) : text,
-    options: $('edit-ttl').value,
+    queryString: $('edit-ttl').value,
     headers: {Prefer: 'return=representation', ...condition},
   });
 }

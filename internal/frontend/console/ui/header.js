@@ -8,6 +8,7 @@ import {isReadOnly} from './rights.js';
 import {selection} from './selection.js';
 import {drawValue} from './value.js';
 
+// drawHeader updates the header, the title and the notice, and decides whether the data counts as outdated.
 export function drawHeader() {
   if (!currentMember.status) return;
   drawLogo();

@@ -208,9 +208,9 @@ export async function readEntries(first, last = first) {
 // idempotencyHeader returns an Idempotency-Key, so that the browser can repeat a request safely.
 export const idempotencyHeader = () => ({'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-')});
 
-// writeKey sends an idempotent request for a key. options is a query string, including the question mark.
-export function writeKey(method, key, {body, options = '', headers} = {}) {
-  return sendRequest(`/v1/kv/${keyPath(key)}${options}`, {
+// writeKey sends an idempotent request for a key. queryString includes the question mark.
+export function writeKey(method, key, {body, queryString = '', headers} = {}) {
+  return sendRequest(`/v1/kv/${keyPath(key)}${queryString}`, {
     method,
     body,
     headers: {...idempotencyHeader(), ...headers},
@@ -218,8 +218,8 @@ export function writeKey(method, key, {body, options = '', headers} = {}) {
 }
 
 // watch calls onMessage for each message of a watch, until the watch ends or is aborted.
-export async function watch(options, signal, onMessage) {
-  const response = await sendRequest(`/v1/watch?${options}`, {signal}).catch(error => {
+export async function watch(queryOptions, signal, onMessage) {
+  const response = await sendRequest(`/v1/watch?${queryOptions}`, {signal}).catch(error => {
     if (error.status === 503) currentMember.unavailableReason = error.message;
     throw error;
   });

@@ -41,7 +41,7 @@ export async function loadFolder(prefix) {
     prefix,
     listsScopes: !prefix && !mayReadAll(),
     ids: previous?.ids ?? [],
-    isKnown: !!previous,
+    wasLoaded: !!previous,
   });
   folders.set(prefix, folder);
   if (folder.listsScopes) {

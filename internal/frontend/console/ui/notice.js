@@ -36,8 +36,8 @@ function problemText() {
     return `Member ${name} is not responding. This page shows the last known data and keeps trying to reconnect. `;
   }
   const cluster = summarizeCluster();
-  const showsVerdict = !$('cluster-view').hidden;
-  if (!cluster.leader && !showsVerdict) return `${describeCluster(cluster).join('. ')} `;
+  const isClusterViewOpen = !$('cluster-view').hidden;
+  if (!cluster.leader && !isClusterViewOpen) return `${describeCluster(cluster).join('. ')} `;
   return currentMember.unavailableReason ? `Member ${name} is unavailable: ${currentMember.unavailableReason}. ` : '';
 }
 

@@ -90,7 +90,7 @@ function highlightChange(slot, row) {
   const showsOtherRow = slot.row?.id !== row.id;
   const hasChangedAgain = changedAtMs > slot.highlightedAtMs + minHighlightGapMs;
   if (!showsOtherRow && !hasChangedAgain) return;
-  const count = row.isFolder ? slot.node.querySelector('.peek') : null;
-  highlight(slot.node, performance.now() - changedAtMs, count);
+  const countNode = row.isFolder ? slot.node.querySelector('.peek') : null;
+  highlight(slot.node, performance.now() - changedAtMs, countNode);
   slot.highlightedAtMs = changedAtMs;
 }

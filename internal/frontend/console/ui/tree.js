@@ -31,7 +31,7 @@ export function newFolder(fields) {
     ids: [], // the IDs of its rows, in the store's order
     revision: 0, // the revision at which the IDs were read
     isTruncated: false, // the store has more names
-    isKnown: false, // the IDs have been loaded, though they may be loading again
+    wasLoaded: false, // the IDs have been loaded, though they may be loading again
     pendingChanges: [], // the changes that the watch reports while the folder is loading; null afterward
     requestedAtMs: performance.now(),
     isOutdated: false, // only for allKeys: the watch may have skipped some changes
@@ -168,7 +168,7 @@ function applyToFolder(folder, change) {
 export function finishLoading(folder, ids) {
   const changes = folder.pendingChanges;
   folder.ids = ids;
-  folder.isKnown = true;
+  folder.wasLoaded = true;
   folder.pendingChanges = null;
   for (const change of changes) applyToFolder(folder, change);
 }

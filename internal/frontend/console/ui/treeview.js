@@ -25,7 +25,7 @@ function drawTree() {
   isDrawRequested = false;
   const folder = topFolder();
   if (!folder) return;
-  const isEmpty = folder.isKnown && countRows(folder) === 0;
+  const isEmpty = folder.wasLoaded && countRows(folder) === 0;
   $('empty').hidden = !isEmpty;
   $('list').hidden = isEmpty;
   if (isEmpty) drawEmptyMessage();
@@ -38,7 +38,7 @@ function drawTree() {
 
 function drawCount() {
   const {searchResult} = tree;
-  if (searchResult && !searchResult.isKnown) {
+  if (searchResult && !searchResult.wasLoaded) {
     setText($('count'), 'Searching…');
     return;
   }

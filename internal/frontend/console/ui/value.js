@@ -69,10 +69,10 @@ export async function reloadSelection() {
 async function loadKey(key) {
   const found = await retryWhileSelected(key, () => readEntries(key));
   const historyPath = `/v1/kv/${keyPath(key)}?history=${maxVersions}&consistency=stale`;
-  const versions = await retryWhileSelected(key, () => getJSON(historyPath));
+  const historyPage = await retryWhileSelected(key, () => getJSON(historyPath));
 
   const entry = found?.[0] ?? null;
-  const history = versions?.items ?? [];
+  const history = historyPage?.items ?? [];
   const [latest] = history;
   const changedBetweenReads = latest?.mod_revision > (entry?.mod_revision || 0);
   if (changedBetweenReads) return {entry: latest.deleted ? null : latest, history};
@@ -134,19 +134,19 @@ export function drawValue() {
       el('code', {}, `${curlCommand()}${outputOption} ${memberURL()}/v1/kv/${keyPath(key)}`),
     );
   }
-  $('value').replaceChildren(...parts, versionList());
+  $('value').replaceChildren(...parts, selectionHistory());
 }
 
 // updateValue is like drawValue, but keeps the toolbar, because the user may be about to click one of its buttons.
 function updateValue() {
   $('content').textContent = valueText();
   document.querySelector('.facts').replaceWith(factsLine());
-  $('history').replaceWith(versionList());
+  $('history').replaceWith(selectionHistory());
   highlight($('content'));
 }
 
 const valueText = () => asText(selection.entry, selection.format);
-const versionList = () => historySection(mayEdit() ? editSelection : null);
+const selectionHistory = () => historySection(mayEdit() ? editSelection : null);
 
 function keyTitle(key) {
   const nameStart = key.lastIndexOf('/', key.length - 2) + 1;
