@@ -126,7 +126,9 @@ func TestRewindIndexesOnlyIfUseful(t *testing.T) {
 		s.put("few/a", "new")
 		s.put("few/b", "new")
 
-		rewind := func() []Step { return slices.Collect(s.read().Rewind(s.revision-row.changesAgo, record.Prefix(row.prefix))) }
+		rewind := func() []Step {
+			return slices.Collect(s.read().Rewind(s.revision-row.changesAgo, record.Prefix(row.prefix)))
+		}
 		first := rewind()
 		if len(first) != row.steps {
 			t.Errorf("%s: rewinding took %d steps, want %d", row.name, len(first), row.steps)
