@@ -106,7 +106,7 @@ func TestCommands(t *testing.T) {
 		{"help recover", 0, "pontoon recover --data-dir /var/lib/pontoon", ""},
 		{"recover --help", 0, "pontoon recover --data-dir /var/lib/pontoon", ""},
 		{"help python", 0, `os.environ.get("PONTOON_ENDPOINTS") or "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380"`, ""},
-		{"help --endpoints 10.0.0.1:9121,10.0.0.2:9121 js", 0, `|| "10.0.0.1:9121,10.0.0.2:9121")`, ""},
+		{"help --endpoints 10.0.0.1:9121,10.0.0.2:9121 js", 0, `|| '10.0.0.1:9121,10.0.0.2:9121')`, ""},
 		{"help --ca ca.pem --endpoints 10.0.0.1:9121 go", 0, `"PONTOON_ENDPOINTS"), "https://10.0.0.1:9121"`, ""},
 		{"help rust", 2, "", `unknown command "rust"`},
 		{"completion bash", 0, "__start_pontoon", ""},
