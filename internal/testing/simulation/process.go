@@ -537,10 +537,12 @@ func (w *world) stop(p *process) {
 			w.checkChanges(p, c)
 		}
 	}
-	w.history.recordEvents(p)
 	w.line(p.member.id, "stop", p.machine.Shared.Applied.At(), p.status().Last, p.status().Term, "")
-	p.paused = 0
-	p.poll() // deliver the results that exist
+	if !p.applyFailed { // a process that could not load a snapshot has no data
+		w.history.recordEvents(p)
+		p.paused = 0
+		p.poll() // deliver the results that exist
+	}
 	p.endWaits()
 	w.reportDown(p.member)
 }
