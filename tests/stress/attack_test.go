@@ -208,7 +208,8 @@ func TestAttack(t *testing.T) {
 			p99 := h.runWhile(running)
 			t.Logf("%s: %d rounds, median %v, p99 %v", name, len(h.latencies), h.latencies[len(h.latencies)/2], p99)
 			if len(h.errors) > 0 || p99 >= time.Second {
-				t.Errorf("the well-behaved %s client was too slow, or had failures: %v", name, h.errors)
+				t.Errorf("the well-behaved %s client had a p99 latency of %v and the failures %v, want less than 1s and none",
+					name, p99, h.errors)
 			}
 		})
 	}
