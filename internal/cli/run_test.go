@@ -64,7 +64,7 @@ func TestWatchListRepeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 204*time.Second)
 		defer cancel()
-		c := &call{Command: &cobra.Command{}, argv: []string{"grep", "-q", "good"}}
+		c := &call{Command: &cobra.Command{}, argv: []string{"sh", "-c", `case "$(cat)" in *good*) exit 0;; esac; exit 1`}}
 		c.SetContext(ctx)
 		c.SetErr(&strings.Builder{})
 
