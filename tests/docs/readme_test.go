@@ -121,21 +121,21 @@ func (r *readmeRun) block(b readmeBlock) {
 	}
 }
 
-// line runs a command. If it starts members, line waits until they are serving clients, as the README instructs.
+// line runs a command. If it starts members, line waits until they are ready, as the README instructs.
 func (r *readmeRun) line(line string) {
 	r.t.Helper()
-	const started = "serves clients"
+	const ready = "ready to serve client requests"
 	switch {
 	case line == "go tool goreman start":
 		r.goreman = openTerminal(r.t, r.command("exec "+line))
-		r.goreman.waitFor(started, 3)
+		r.goreman.waitFor(ready, 3)
 	case strings.HasPrefix(line, "go tool goreman run start "):
-		before := strings.Count(r.goreman.output(), started)
+		before := strings.Count(r.goreman.output(), ready)
 		r.shell(line)
-		r.goreman.waitFor(started, before+1)
+		r.goreman.waitFor(ready, before+1)
 	case strings.HasPrefix(line, "./pontoon "):
 		r.member = openTerminal(r.t, r.command("exec "+line))
-		r.member.waitFor(started, 1)
+		r.member.waitFor(ready, 1)
 	case strings.HasPrefix(line, "curl "), strings.HasPrefix(line, "go tool goreman run stop "):
 		command, want, _ := strings.Cut(line, "# → ")
 		if got := r.shell(command); !readmeMatches(got, want) {
