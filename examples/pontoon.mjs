@@ -20,10 +20,11 @@ import {fileURLToPath} from 'node:url';
 
 const {PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN} = process.env;
 const ca = PONTOON_CA && readFileSync(PONTOON_CA);
+const scheme = ca ? 'https' : 'http';
 const members = (PONTOON_ENDPOINTS || '127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380')
   .split(',')
   .map(member => member.replace(/\/$/, ''))
-  .map(member => (member.includes('://') ? member : `http${ca ? 's' : ''}://${member}`));
+  .map(member => (member.includes('://') ? member : `${scheme}://${member}`));
 const TTL = 10_000; // milliseconds until a lock or a registration expires if its process dies
 const HELD = 0.9 * TTL; // how long a lock is safe to use after a request; the cluster's clock may be slightly faster
 const RETRY_STATUSES = [429, 500, 502, 503, 504];
