@@ -121,7 +121,7 @@ func (r *readmeRun) block(b readmeBlock) {
 	}
 }
 
-// line runs a command. If it starts members, line waits until they are ready, as the README instructs.
+// line runs a command. If the command starts members, line waits until they are ready, as the README instructs.
 func (r *readmeRun) line(line string) {
 	r.t.Helper()
 	const ready = "ready to serve client requests"
