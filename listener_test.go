@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -10,6 +11,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/base64"
+	"encoding/binary"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
@@ -26,6 +28,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/net/http2/hpack"
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
@@ -34,8 +37,10 @@ import (
 	"pontoon/internal/base/secret"
 	"pontoon/internal/cli"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/transport"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -715,4 +720,75 @@ func liveHeap() int64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
+}
+
+// bothHTTPServers runs f for each kind of server that can serve HTTP/2 through net/http, with a connection to it.
+func bothHTTPServers(t *testing.T, f func(*testing.T, *rawhttp.Conn)) {
+	h := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Example", "value") })
+	waiting := transport.NewServer(h, zap.NewNop())
+	waiting.Protocols = new(http.Protocols)
+	waiting.Protocols.SetUnencryptedHTTP2(true)
+	for name, server := range map[string]portServer{"serving": conns.NewServer(h, zap.NewNop()), "waiting": waiting} {
+		t.Run(name, func(t *testing.T) {
+			l, err := conns.Listen("127.0.0.1:0", "--listen-client", 1)
+			must(t, err)
+			go server.Serve(l)
+			defer server.Close()
+			c := rawhttp.Dial(t, l.Addr().String())
+			c.Send(rawhttp.HTTP2NoWindow)
+			f(t, c)
+		})
+	}
+}
+
+// askHTTP2 sends GET / with additional header fields. It returns the encoded header of the response, or nil if the
+// stream was reset.
+func askHTTP2(t *testing.T, c *rawhttp.Conn, fields ...hpack.HeaderField) []byte {
+	header := bytes.NewBufferString("\x82\x86\x84")
+	for _, f := range fields {
+		must(t, hpack.NewEncoder(header).WriteField(f))
+	}
+	c.Send(rawhttp.HTTP2Frame(conns.FrameHeaders, conns.EndHeaders|conns.EndStream, 1, header.String()))
+	for {
+		head := make([]byte, 9)
+		_, err := io.ReadFull(c.Reader, head)
+		must(t, err)
+		payload := make([]byte, binary.BigEndian.Uint32(head)>>8)
+		_, err = io.ReadFull(c.Reader, payload)
+		must(t, err)
+		switch head[3] {
+		case conns.FrameHeaders:
+			return payload
+		case conns.FrameReset:
+			return nil
+		}
+	}
+}
+
+// With Go 1.26.8, a client can crash a server whose table of response headers has entries.
+func TestHeaderTableStaysEmpty(t *testing.T) {
+	bothHTTPServers(t, func(t *testing.T, c *rawhttp.Conn) {
+		decoder := hpack.NewDecoder(4096, nil)
+		fields, err := decoder.DecodeFull(askHTTP2(t, c))
+		if err != nil || len(fields) == 0 {
+			t.Fatalf("the response has the fields %v and the error %v, want a header", fields, err)
+		}
+		const firstTableEntry = 0x80 | 62 // RFC 7541, sections 2.3.3 and 6.1
+		if entry, err := decoder.DecodeFull([]byte{firstTableEntry}); err == nil {
+			t.Errorf("the table contains %v, want it to be empty", entry)
+		}
+	})
+}
+
+// Each announced trailer field takes far more memory than its name.
+func TestAnnouncedTrailersAreLimited(t *testing.T) {
+	names := "x"
+	for i := range 300 {
+		names += fmt.Sprint(",x", i)
+	}
+	bothHTTPServers(t, func(t *testing.T, c *rawhttp.Conn) {
+		if header := askHTTP2(t, c, hpack.HeaderField{Name: "trailer", Value: names}); header != nil {
+			t.Errorf("the request got the response %q, want a reset", header)
+		}
+	})
 }

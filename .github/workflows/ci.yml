@@ -20,6 +20,10 @@ env:
 
 jobs:
   default:
+    strategy:
+      fail-fast: false
+      matrix:
+        go: [oldstable, stable]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -28,13 +32,13 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: ${{ matrix.go }}
           cache: false # this action would update its cache only when the dependencies change
       - uses: actions/cache@v4
         with:
           path: /tmp/go
-          key: go-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
-          restore-keys: go-${{ hashFiles('**/go.mod') }}-
+          key: go-${{ matrix.go }}-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
+          restore-keys: go-${{ matrix.go }}-${{ hashFiles('**/go.mod') }}-
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
@@ -47,7 +51,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [vulnerabilities, repeat, long, deploy, stress, mutants, etcd, kubernetes, programs]
+        step: [vulnerabilities, toolchain, repeat, long, deploy, stress, mutants, etcd, kubernetes, programs]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
@@ -56,13 +60,13 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: oldstable
           cache: false
       - uses: actions/cache/restore@v4
         with:
           path: /tmp/go
-          key: go-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
-          restore-keys: go-${{ hashFiles('**/go.mod') }}-
+          key: go-oldstable-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
+          restore-keys: go-oldstable-${{ hashFiles('**/go.mod') }}-
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -42,6 +42,7 @@ func Handler() http.Handler {
 	programs := map[string]any{"endpoints": examples.Endpoints, "programs": examples.Programs()}
 	files := http.FileServerFS(embedded)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Range") // the files are small, and Go 1.26.8 does not limit the number of ranges
 		h := w.Header()
 		setHeaders(h)
 		if r.URL.Path == "/ui/examples.json" {

@@ -47,14 +47,23 @@ var errBusy = errors.New("this member is receiving too many messages; retry")
 
 var errUnknownPeer = errors.New("unknown peer")
 
-// NewServer returns a server for the peer port.
+// NewServer returns a server for the peer port, or for the client port of a member that is waiting to join a cluster.
 func NewServer(h http.Handler, log *zap.Logger) *http.Server {
 	return &http.Server{
-		Handler:           h,
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if len(r.Trailer) > 0 { // no request needs one, and Go 1.26.8 does not limit its fields
+				panic(http.ErrAbortHandler) // panic: net/http drops the request; nothing was done
+			}
+			h.ServeHTTP(w, r)
+		}),
 		ReadHeaderTimeout: 5 * time.Second,
 		IdleTimeout:       time.Minute,
 		MaxHeaderBytes:    64 << 10,
 		ErrorLog:          logging.ErrorLog(log),
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams:      8, // clients might never read their responses
+			MaxEncoderHeaderTableSize: 1, // prevents a crash; see conns.NewHTTP1Server
+		},
 	}
 }
 
