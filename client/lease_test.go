@@ -158,3 +158,23 @@ func TestLeaseSurvivesOutageOfHalfItsTTL(t *testing.T) {
 		})
 	}
 }
+
+// A blocked callback delays neither the end of a lock's context nor the lock's release.
+func TestLockEndsWhileOnRetryIsBlocked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := newFake(t, then(responds(201, `{"lease":"5"}`), downFor(defaultTTL*9/10, responds(204, ""))))
+		c.options.OnRetry = func(error) { <-t.Context().Done() }
+		lock, err := c.Lock(t.Context(), "l", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(defaultTTL * 9 / 10)
+		synctest.Wait()
+		if cause := context.Cause(lock.Context()); !errors.Is(cause, context.DeadlineExceeded) {
+			t.Fatalf("after nine tenths of the TTL, the context's cause is %v, want a timeout", cause)
+		}
+		if err := lock.Release(); err != nil {
+			t.Errorf("Release returned %v, want success", err)
+		}
+	})
+}

@@ -146,8 +146,8 @@ func (j *job) wait() error {
 			if normalExit || !j.running() {
 				return j.err
 			}
-		case <-slow:
-			j.call.warn("waiting for the child processes of %s; a second Ctrl-C or SIGTERM kills them", j.cmd.Args[0])
+		case <-slow: // standard error may be blocked, but this loop must not be
+			go j.call.warn("waiting for the child processes of %s; a second Ctrl-C or SIGTERM kills them", j.cmd.Args[0])
 		}
 	}
 }

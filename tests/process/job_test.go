@@ -45,13 +45,15 @@ func TestJobs(t *testing.T) {
 		"init-terminal": {init: true, terminal: true},
 	}
 	scenarios := map[string]func(*jobTest){
-		"terminated":  (*jobTest).terminated,
-		"interrupted": (*jobTest).interruptedTwice,
-		"hangup":      (*jobTest).endedByHangup,
-		"lost":        (*jobTest).lost,
-		"normal":      (*jobTest).normalExit,
-		"reload":      (*jobTest).reload,
-		"nohup":       (*jobTest).nohup,
+		"terminated":   (*jobTest).terminated,
+		"interrupted":  (*jobTest).interruptedTwice,
+		"hangup":       (*jobTest).endedByHangup,
+		"lost":         (*jobTest).lost,
+		"lost-trap":    (*jobTest).lostWithTrap,
+		"lost-blocked": (*jobTest).lostWithBlockedOutput,
+		"normal":       (*jobTest).normalExit,
+		"reload":       (*jobTest).reload,
+		"nohup":        (*jobTest).nohup,
 	}
 	for where, environment := range environments {
 		for name, scenario := range scenarios {
@@ -164,6 +166,24 @@ func (j *jobTest) lost() {
 	j.WantExit(1)
 	j.wantCount("child TERM", 1)
 	j.wantCount("orphan TERM", 1)
+}
+
+// lostWithTrap checks that the steps are killed even if the script handles SIGTERM and exits normally.
+func (j *jobTest) lostWithTrap() {
+	j.start(`exec "$0" lock "$1" -- sh -c 'trap "exit 0" TERM; sh step child & wait'`)
+	j.member.Want(http.StatusNoContent, http.MethodDelete, j.key(), "")
+	j.WantExit(1)
+	j.wantCount("child TERM", 1)
+}
+
+// lostWithBlockedOutput loses the lock while the warning about child processes is waiting for a full pipe. The warning
+// is due after one second, and the renewal that detects the loss after three.
+func (j *jobTest) lostWithBlockedOutput() {
+	j.start(`mkfifo full; exec 2<>full; dd if=/dev/zero of=full oflag=nonblock 2>/dev/null
+		exec "$0" lock "$1" -- sh -c 'exec 2>&1; sh step child & kill -KILL $$'`)
+	j.member.Want(http.StatusNoContent, http.MethodDelete, j.key(), "")
+	j.waitForOutput("child TERM")
+	j.Signal(syscall.SIGKILL)
 }
 
 // normalExit also checks that orphans are reaped while the command is running: kill -0 succeeds for a zombie.
