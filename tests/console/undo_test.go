@@ -91,7 +91,7 @@ func TestConsoleUndoWithToken(t *testing.T) {
 	admin.Want(http.StatusNotFound, "GET", "/v1/kv/team/other", "")
 }
 
-// After a restore, revisions have 16 digits. They fit, and so do long keys in the dialog.
+// After a restore, revisions are long. They fit, and so do long keys in the dialog.
 func TestConsoleLongRevisions(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]

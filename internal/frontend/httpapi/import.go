@@ -317,9 +317,9 @@ func (im *importer) propose(command kv.Command) (kv.Result, error) {
 }
 
 // failed returns the error if a chunk was not applied, or may not have been. An import in one piece fails as a whole,
-// so no line is named.
+// so no line is named, unless it is a restore that has already discarded the history.
 func (im *importer) failed(err error) error {
-	if !im.streaming {
+	if !im.streaming && !im.hasChangedStore() {
 		return err
 	}
 	first := cmp.Or(im.chunk.first, im.lines.LineNumber()) // no chunk has the trailer
@@ -353,11 +353,15 @@ func (im *importer) stopped(line int64, err error) error {
 	}
 
 	response := &httpError{err: failure, line: int(line), applied: &im.done}
-	if im.done.Put+im.done.Deleted > 0 && problem.Outcome != api.OutcomeUnknown {
+	if im.hasChangedStore() && problem.Outcome != api.OutcomeUnknown {
 		response.outcome = api.OutcomeApplied
 	}
 	return response
 }
+
+// hasChangedStore reports whether a part of the import has been applied. A restore discards the history before it writes
+// its first key.
+func (im *importer) hasChangedStore() bool { return im.done.Put+im.done.Deleted > 0 || im.floor != 0 }
 
 func entrySize(e *backupfile.Line) int { return len(e.Key) + len(e.Value) }
 
