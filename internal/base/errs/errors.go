@@ -248,6 +248,10 @@ func declare(code api.Code, outcome api.Outcome, title, text, hint string) error
 //lint:ignore ST1012 In this package, the names of errors have no prefix.
 var HeapLow = fmt.Errorf("%w: too few members have free memory", MemoryLow)
 
+// OutcomeUnknown returns the error for a request that failed with err after it may have changed something. Clients get
+// CommitTimeout, because most other errors promise that the request had no effect.
+func OutcomeUnknown(err error) error { return fmt.Errorf("%w: %w", CommitTimeout, err) }
+
 // Find returns the response for the declared error that err wraps, or for Internal if there is none. The hint is always
 // the declared one, even if err is an [Error].
 func Find(err error) api.Error {

@@ -81,6 +81,8 @@ func (c *Changer) Change(ctx context.Context, change membership.TableChange) (ma
 			// Retry, because this error would tell the client that nothing has changed.
 		case errors.Is(err, errs.NoLeader), errors.Is(err, errs.ReadTimeout), errors.Is(err, membership.ErrConflict):
 			// Retry, because this attempt had no effect, and the cause is temporary.
+		case mayBeMade: // the earlier attempt may even be the reason for this refusal
+			return false, errs.OutcomeUnknown(err)
 		default:
 			return false, err
 		}
