@@ -25,6 +25,7 @@ type Conn struct {
 	calls      atomic.Int32 // requests in progress; negative once it was closed to make room for a new connection
 	busy       atomic.Int32 // requests in progress, except health checks
 	used       atomic.Int64 // when the last request ended, or the connection was accepted
+	written    atomic.Int64 // bytes that the kernel has accepted
 	writeUntil time.Time
 	http2      atomic.Bool       // there may be many requests at once
 	writing    chan struct{}     // capacity 1: full while an HTTP/2 connection sends data (see Read)
@@ -174,6 +175,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 			}
 		}
 		n, err := c.writePiece(p[:min(len(p), WritePiece)])
+		c.written.Add(int64(n))
 		written += n
 		p = p[n:]
 		if err != nil || len(p) == 0 {
@@ -181,6 +183,9 @@ func (c *Conn) Write(p []byte) (int, error) {
 		}
 	}
 }
+
+// Written returns the number of bytes that have been sent. During a long write, it grows in steps of WritePiece.
+func (c *Conn) Written() int64 { return c.written.Load() }
 
 func (c *Conn) writePiece(p []byte) (int, error) {
 	if c.http2.Load() {

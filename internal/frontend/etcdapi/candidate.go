@@ -19,7 +19,7 @@ import (
 const (
 	candidateBytes = 16 << 10              // memory for a candidate's watcher and goroutines, in addition to its call
 	nameCopies     = 8                     // copies of the name in a candidate's keys and spans
-	leaveInterval  = 50 * time.Millisecond // between attempts to leave the queue on an overloaded member
+	overloadPause  = 50 * time.Millisecond // between the attempts of an accepted waiter on an overloaded member
 )
 
 // candidate is a caller of Lock or Campaign. Each candidate for "name" has a key "name/LEASE", where LEASE is the
@@ -47,6 +47,8 @@ type candidate struct {
 	// queued is set once this call has created the key or has found another one ahead of it. Until then, the key may
 	// belong to an earlier call that holds the lock, so leave must not delete it.
 	queued bool
+	// keyMayRemain is set from the moment this call may have written the key until the key is known to be gone.
+	keyMayRemain bool
 }
 
 // candidatesFor returns the span that contains the keys of all candidates for a lock or an election.
@@ -74,10 +76,16 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	ctx, cancel := c.s.untilUnavailable(ctx)
 	defer cancel()
 	header, err := c.acquireWithLease(ctx)
-	if err != nil && ctx.Err() != nil {
-		return nil, context.Cause(ctx)
+	if err == nil {
+		return header, nil
 	}
-	return header, err
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	if c.keyMayRemain && !errors.Is(err, c.errGone) {
+		return nil, errs.OutcomeUnknown(err)
+	}
+	return nil, err
 }
 
 // mayWait is like Server.mayWait, but also considers the memory that a large request holds.
@@ -133,7 +141,7 @@ func (c *candidate) join(ctx context.Context) (alone bool, err error) {
 	put := putRequest(c.key, c.value, c.lease)
 	create := ifCreatedAt(c.key, 0, count, put)
 	create.Failure = []*pb.RequestOp{rangeRequest(&pb.RangeRequest{Key: c.key})}
-	resp, err := c.s.Txn(ctx, create)
+	resp, err := c.writeKey(ctx, create)
 	if err != nil {
 		return false, err
 	}
@@ -151,8 +159,15 @@ func (c *candidate) join(ctx context.Context) (alone bool, err error) {
 		return false, nil
 	}
 	// If the key is gone by now, wait notices it.
-	_, err = c.s.Txn(ctx, ifCreatedAt(c.key, c.created, put))
+	_, err = c.writeKey(ctx, ifCreatedAt(c.key, c.created, put))
 	return false, err
+}
+
+// writeKey executes a transaction that writes the key if its condition holds.
+func (c *candidate) writeKey(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	resp, err := c.s.Txn(ctx, r)
+	c.keyMayRemain = resp.GetSucceeded() || errors.Is(err, errs.CommitTimeout)
+	return resp, err
 }
 
 // wait returns when the key is the oldest one, or fails when it is gone.
@@ -249,9 +264,12 @@ func (c *candidate) leave(ctx context.Context) {
 	defer cancel()
 	for ctx.Err() == nil {
 		_, err := c.s.Txn(ctx, ifCreatedAt(c.key, c.created, deleteRequest(c.key)))
+		if err == nil {
+			c.keyMayRemain = false
+		}
 		if !errors.Is(err, errs.Overloaded) {
 			return
 		}
-		wait.Sleep(ctx, leaveInterval)
+		wait.Sleep(ctx, overloadPause)
 	}
 }

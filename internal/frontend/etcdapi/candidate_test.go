@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/testing/poll"
@@ -273,5 +274,18 @@ func TestFailedCallKeepsHoldersKey(t *testing.T) {
 	}
 	if e, _ := n.Clone().Get("q/1a"); string(e.Value) != "a" {
 		t.Errorf("got %+v, want the key with value a", e)
+	}
+}
+
+// A candidate whose key stays in the queue must not get an error that means that nothing was written.
+func TestCandidateThatCannotLeave(t *testing.T) {
+	for _, q := range queueCalls {
+		n := serveQueue(t)
+		ended := q.start(t.Context(), n.dial(t, clientv3.Config{}), 2)
+		n.awaitWatcher(t)
+		n.Trouble.Store(errs.NoLeader)
+		if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCTimeout) {
+			t.Errorf("%s returned %v, want %v", q.name, err, rpctypes.ErrGRPCTimeout)
+		}
 	}
 }

@@ -2,12 +2,14 @@ package etcdapi
 
 import (
 	"context"
+	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/watch"
@@ -60,6 +62,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 		return errs.LimitStreamMemory.Reached()
 	}
 	defer s.releaseWatch(c.Principal(), observerBytes)
+	callOf(ctx).watches = true
 
 	ctx, stop := c.UntilRevoked(ctx, nil)
 	defer stop()
@@ -70,7 +73,11 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 		return out.Send(r)
 	}
 	for ctx.Err() == nil {
-		if err := s.observeLeader(ctx, candidates, send); err != nil {
+		err := s.observeLeader(ctx, candidates, send)
+		if errors.Is(err, errs.Overloaded) { // all observers read the next leader at the same time
+			s.releaseResults(ctx)
+			wait.Sleep(ctx, overloadPause)
+		} else if err != nil {
 			return err
 		}
 	}

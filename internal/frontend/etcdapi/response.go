@@ -3,25 +3,20 @@ package etcdapi
 import (
 	"context"
 	"sync/atomic"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/base/wait"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
-	"pontoon/internal/frontend/fairshare"
 )
 
 // gRPC accepts responses of any number and size, and keeps them until the clients read them. So the memory of each
 // response is reserved from before the response is encoded until it has been sent. If there is not enough, the
-// connections that hold the most are closed, provided that their clients are not reading.
-//
-// The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
-// only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
+// connections that hold the most are closed, provided that their clients are not reading (see stuck.go).
 
 const (
 	callBytes     = 16 << 10 // memory for a call, with its first or only response if that is tiny
@@ -29,9 +24,7 @@ const (
 	smallResponse = 64 << 10 // bytes; small responses and large ones have separate budgets
 	messageBytes  = 2 << 10  // memory for a response, in addition to its size
 	entryBytes    = 160      // memory for an entry of a range, in addition to its value
-	stuckSteps    = 10       // clock steps without progress, after which a client counts as not reading
-	clockStep     = 100 * time.Millisecond
-	maxWaiting    = 256 // calls and connections that wait for memory, except in readReserved
+	maxWaiting    = 256      // calls and connections that wait for memory, except reads and watches
 )
 
 // reply is a gRPC response with its reservation. limitedCodec encodes it. The reply then acts as the mem.Buffer for the
@@ -61,12 +54,28 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 		r.from = share{&memory.Public, ""}
 	case n > smallResponse:
 		r.from.Budget = &memory.Responses
+	case call.watches:
+		r.from.Budget = &memory.SmallEvents
 	}
-	if err := s.reserve(ctx, r.from, r.size); err != nil {
+	if err := s.reserveResponse(ctx, r.from, r.size); err != nil {
 		return nil, err
 	}
 	s.releaseResults(ctx)
 	return r, nil
+}
+
+// reserveResponse reserves n bytes for a response that is ready to be encoded. It waits until ctx ends.
+//
+// Any number of watches may wait: they already count as waiters, and their events are not encoded yet. Other calls may
+// have written something by now, so their error must not say that they had no effect.
+func (s *Server) reserveResponse(ctx context.Context, from share, n int64) error {
+	if callOf(ctx).watches {
+		return from.ReserveInTurn(ctx, from.principal, n)
+	}
+	if err := s.reserve(ctx, from, n); err != nil {
+		return errs.OutcomeUnknown(err)
+	}
+	return nil
 }
 
 // reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends. The bytes stay
@@ -141,43 +150,6 @@ func disconnect(ctx context.Context) {
 		_ = c.Close() // an error means that it was already closed
 	} else {
 		_ = conns.Of(ctx).Close()
-	}
-}
-
-// closeStuck makes room for n bytes in a share, and reports whether it has closed a connection for that. Of the
-// connections whose clients do not read, it closes the one that holds the most. If only the share is used up, and not
-// the whole budget, it considers only the connections of the same principal.
-func (s *Server) closeStuck(from share, n int64) bool {
-	now := time.Now()
-	anyPrincipal := from.exhausted(n)
-	if now.UnixNano() < s.noneStuck.Load() {
-		return false
-	}
-
-	var worst *rpcConn
-	most := int64(0)
-	for key := range s.conns.Range {
-		c := key.(*rpcConn)
-		if size := c.stuckBytes(from, anyPrincipal); size > most {
-			worst = c
-			most = size
-		}
-	}
-	if worst == nil {
-		// The search is slow if there are many connections.
-		s.noneStuck.Store(now.Add(fairshare.ReclaimEvery).UnixNano())
-		return false
-	}
-	s.limits.Refusals.Add(from.Name)
-	_ = worst.Close() // the client does not read
-	return true
-}
-
-// runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock
-// does not catch up after the member has had no CPU.
-func (s *Server) runClock() {
-	for wait.Sleep(s.incoming.closed, clockStep) == nil {
-		s.clock.Add(1)
 	}
 }
 
@@ -274,33 +246,6 @@ func (c *rpcConn) addWorking(n int) {
 	defer c.mu.Unlock()
 	c.mu.working += n
 	c.mu.workedAt = c.now()
-}
-
-// stuckBytes returns how much of a budget the connection holds, or zero if its client is reading. Unless anyPrincipal
-// is set, only the given share counts.
-func (c *rpcConn) stuckBytes(of share, anyPrincipal bool) (n int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.now()-c.mu.progressAt < stuckSteps {
-		return 0
-	}
-
-	counts := func(s share) bool {
-		if s.Budget != of.Budget {
-			return false
-		}
-		return anyPrincipal || s.principal == of.principal
-	}
-	handlersIdle := c.mu.working == 0 && c.now()-c.mu.workedAt >= stuckSteps
-	if counts(c.mu.budget) && handlersIdle {
-		n = c.mu.reserved
-	}
-	for s, size := range c.mu.unsent {
-		if counts(s) {
-			n += size
-		}
-	}
-	return n
 }
 
 // releaseAll is called when the connection is closed.

@@ -45,13 +45,13 @@ func TestWaitingWatches(t *testing.T) {
 	for range watches {
 		n.watch(t).create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
 	}
-	poll.Until(t, "all watches wait", func() bool { return n.server.waiting.Used.Load() == watches })
+	poll.Until(t, "all watches wait", func() bool { return responses.WaitingClaims() == watches })
 	if grown := heapSize() - before; grown > watches*size/2 {
 		t.Errorf("%d watches that wait for memory use %d bytes", watches, grown)
 	}
 	poll.Until(t, "all watches have ended", func() bool {
 		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpDropHistory, Revision: n.Changes().Revision()})
-		return n.server.waiting.Used.Load() == 0
+		return responses.WaitingClaims() == 0
 	})
 }
 
@@ -79,14 +79,14 @@ func TestSmallMessagesAreReservedUntilSent(t *testing.T) {
 		}
 	}
 	receiveAll()
-	calls := &n.server.limits.Memory.Calls
-	onlyTheCall := func() bool { return calls.Used() <= callBytes }
-	poll.Until(t, "the first responses are released", onlyTheCall)
+	events := &n.server.limits.Memory.SmallEvents
+	released := func() bool { return events.Used() == 0 }
+	poll.Until(t, "the first responses are released", released)
 
 	n.put(t, "k", strings.Repeat("v", 500))
-	poll.Until(t, "the unsent events are reserved", func() bool { return calls.Used() > callBytes+40*messageBytes })
+	poll.Until(t, "the unsent events are reserved", func() bool { return events.Used() > 40*messageBytes })
 	receiveAll()
-	poll.Until(t, "the events are released", onlyTheCall)
+	poll.Until(t, "the events are released", released)
 }
 
 // Clients without a token leave slots for other calls that wait for memory.

@@ -79,7 +79,7 @@ func TestUnreadResponses(t *testing.T) {
 		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallReads},
 		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
 		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, largeResponses},
-		{"/etcdserverpb.Watch/Watch", watch, smallResponses},
+		{"/etcdserverpb.Watch/Watch", watch, smallEvents},
 		{"/etcdserverpb.Cluster/MemberList", &pb.MemberListRequest{}, publicResponses},
 	} {
 		t.Run(c.path+" "+c.message.(interface{ String() string }).String(), func(t *testing.T) {
@@ -146,7 +146,7 @@ func (s *slowStream) SendMsg(any) (err error) {
 	return err
 }
 
-func smallResponses(m *fairshare.Memory) *fairshare.Budget { return &m.Calls }
+func smallEvents(m *fairshare.Memory) *fairshare.Budget { return &m.SmallEvents }
 
 // A client that is still reading learns why its snapshot was aborted.
 func TestAbortedSnapshot(t *testing.T) {

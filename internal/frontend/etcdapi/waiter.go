@@ -17,9 +17,10 @@ func (s *Server) mayWait(ctx context.Context, principal string) bool {
 		return true
 	}
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	budget := c.mu.budget
-	return budget.MayWait(budget.principal) && fairshare.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
+	calls := len(c.mu.calls)
+	c.mu.Unlock()
+	return fairshare.MayWait(int64(calls), int64(s.maxConnCalls())) && s.makeRoomForWaiter(budget)
 }
 
 // acquireWatch reserves n bytes for a watch or another waiter, and reports whether they were available. If so, the

@@ -100,6 +100,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	if !s.mayWait(stream.Context(), c.Principal()) {
 		return errs.LimitWaiters.Reached()
 	}
+	callOf(stream.Context()).watches = true
 
 	ws := s.newWatchStream(c, stream)
 	ctx := ws.ctx
@@ -220,6 +221,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		err = rpctypes.ErrCompacted
 	case errors.Is(denied, errs.Forbidden), errors.Is(denied, errs.Unauthenticated):
 		err = rpctypes.ErrGRPCPermissionDenied
+	case errors.Is(denied, errs.Overloaded): // the other watches of the stream continue
+		ws.s.limits.Refusals.Add(errs.LimitOf(denied))
+		err = rpctypes.ErrGRPCRequestTooManyRequests
 	case denied != nil:
 		ws.fail(denied)
 		return

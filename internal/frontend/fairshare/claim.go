@@ -4,13 +4,14 @@ import (
 	"context"
 	"math/bits"
 	"sync"
+	"sync/atomic"
 )
 
 // Claim is the memory reservation for a read, whose size is known only after the read has run. If Cover fails, the read
 // drops its result, calls Wait, and runs again. So a waiting read holds no data.
 //
-// Claims leave an eighth of the budget to requests that cannot run again, such as writes and watches. The zero Claim
-// has reserved nothing. A Claim is not safe for concurrent use.
+// Claims leave an eighth of the budget to requests that cannot run again, such as writes. The zero Claim has
+// reserved nothing. A Claim is not safe for concurrent use.
 type Claim struct {
 	budget    *Budget
 	principal string
@@ -84,6 +85,16 @@ func (c *Claim) Wait(ctx context.Context) error {
 	return nil
 }
 
+// ReserveInTurn reserves n bytes as a Claim does, for a caller that holds no other part of b. It suits the messages of
+// watches, thousands of which may wait at once. It returns errs.Overloaded if ctx ends first.
+func (b *Budget) ReserveInTurn(ctx context.Context, principal string, n int64) error {
+	var c Claim
+	if c.Cover(b, principal, n) {
+		return nil
+	}
+	return c.Wait(ctx)
+}
+
 // Take empties the claim, and returns its n reserved bytes, which the caller must release in b.
 func (c *Claim) Take() (b *Budget, n int64) {
 	n = c.held
@@ -102,7 +113,8 @@ func (c *Claim) Release() {
 // claimQueues serves waiting claims in arrival order. Only the first claim in a queue tries to reserve
 // memory, so a release does not wake thousands of goroutines.
 type claimQueues struct {
-	mu struct {
+	length atomic.Int64 // of all queues together
+	mu     struct {
 		sync.Mutex
 		byKey map[queueKey]*claimQueue // no queue is empty
 	}
@@ -123,6 +135,9 @@ type claimQueue struct {
 }
 
 func (q *claimQueues) has(key queueKey) bool {
+	if q.length.Load() == 0 { // every watch event gets here, so avoid the lock
+		return false
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.mu.byKey[key] != nil
@@ -141,6 +156,7 @@ func (q *claimQueues) join(key queueKey) chan struct{} {
 		q.mu.byKey[key] = queue
 	}
 	queue.length++
+	q.length.Add(1)
 	return queue.turn
 }
 
@@ -149,17 +165,11 @@ func (q *claimQueues) leave(key queueKey) {
 	defer q.mu.Unlock()
 	queue := q.mu.byKey[key]
 	queue.length--
+	q.length.Add(-1)
 	if queue.length == 0 {
 		delete(q.mu.byKey, key)
 	}
 }
 
 // WaitingClaims returns the number of claims that are waiting for this budget.
-func (b *Budget) WaitingClaims() (n int) {
-	b.queues.mu.Lock()
-	defer b.queues.mu.Unlock()
-	for _, queue := range b.queues.mu.byKey {
-		n += queue.length
-	}
-	return n
-}
+func (b *Budget) WaitingClaims() int { return int(b.queues.length.Load()) }

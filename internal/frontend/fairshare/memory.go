@@ -18,16 +18,18 @@ type Memory struct {
 	Results   Budget // results of etcd's API, until their responses have their own reservation
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
-	Calls     Budget // the same for gRPC, including small responses, except those to reads
+	Calls     Budget // the same for gRPC, including small responses, except those to reads and watches
 	Renewals  Budget // leases that a stream of etcd's API renews together
 	Public    Budget // gRPC calls that need no token
 
 	// SmallReads is for small responses to gRPC reads. In Calls, a burst of them would leave no room for writes.
 	SmallReads Budget
+	// SmallEvents is for small messages to gRPC watches. One change can fill it, so nothing else depends on it.
+	SmallEvents Budget
 }
 
-// NewMemory returns budgets of limit bytes each, except that Renewals and Public get an eighth of that, and that
-// Results and SmallReads divide limit between them.
+// NewMemory returns budgets of limit bytes each, except that Renewals and Public get an eighth of that, SmallEvents
+// gets a quarter, and Results and SmallReads divide limit between them.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
 		Requests:  Budget{Name: errs.LimitRequestMemory, Limit: limit},
@@ -38,7 +40,8 @@ func NewMemory(limit int64) *Memory {
 		Renewals:  Budget{Limit: limit / 8},
 		Public:    Budget{Name: errs.LimitUnidentified, Limit: limit / 8},
 
-		SmallReads: Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
+		SmallReads:  Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
+		SmallEvents: Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
 	}
 }
 
@@ -127,6 +130,12 @@ func (b *Budget) Release(principal string, n int64) {
 
 // Used returns how many bytes are reserved.
 func (b *Budget) Used() int64 { return b.bytes.Used.Load() }
+
+// Held returns how many bytes a principal has reserved. It is zero for the empty principal, which has no share.
+func (b *Budget) Held(principal string) int64 {
+	_, held := b.bytes.add(principal, 0)
+	return held
+}
 
 // Unidentified limits the requests of clients that this member cannot identify. Each may use memory before it is
 // rejected, so a new request ends the oldest one. Legitimate requests take only milliseconds.

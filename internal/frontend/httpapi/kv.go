@@ -117,13 +117,7 @@ func (c *Call) WriteEntry(status int, e *record.Entry, revision int64) error {
 		c.WriteHeader(http.StatusNotModified)
 		return nil
 	}
-	var err error
-	if c.mutates() {
-		err = c.reserveResponse(int64(len(e.Value)), true)
-	} else {
-		err = c.coverResponse(int64(len(e.Value)))
-	}
-	if err != nil {
+	if err := c.coverResponse(int64(len(e.Value))); err != nil {
 		return err
 	}
 

@@ -219,3 +219,29 @@ func TestAbortedHistoryIsLogged(t *testing.T) {
 	}()
 	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/v1/kv/k?history=1000", nil))
 }
+
+// A watch that replays large values waits for memory beyond the request timeout.
+func TestReplayWaitsForMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLimits()
+		h, b := newReferenceAPI(t, l)
+		b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 256 << 20, Block: 512 << 10, Recent: 64 << 10}})
+		const versions = 10
+		for range versions {
+			b.do(put("k", strings.Repeat("v", 256<<10)))
+		}
+		budget := &l.Memory.Responses
+		budget.Force("", budget.Limit)
+		w, _ := watchPipe(t, h, "?key=k&from=1", "")
+		time.AfterFunc(2*l.DefaultTimeout, func() { budget.Release("", budget.Limit) })
+		began := time.Now()
+		for i := range versions {
+			if _, ok := w.next(); !ok {
+				t.Fatalf("the watch ended after %d changes, want %d", i, versions)
+			}
+		}
+		if waited := time.Since(began); waited < 2*l.DefaultTimeout {
+			t.Errorf("the watch waited for %v, want it to wait until there is memory", waited)
+		}
+	})
+}

@@ -354,10 +354,17 @@ func (s *watchStream) replay() error {
 	return nil
 }
 
-// reserve reserves memory for the buffers of values that a replay rebuilds, until the end of the piece. If it cannot,
-// the stream ends, and the client resumes it.
+// reserve reserves memory for the buffers of values that a replay rebuilds, until the end of the piece.
+//
+// A watch that holds no memory waits as long as necessary. One that needs larger buffers waits only for the request
+// timeout, because such watches could wait for each other. The stream then ends, and the client resumes it.
 func (s *watchStream) reserve(bytes int64) {
-	if more := bytes - s.c.responseBytes; s.err == nil && more > 0 {
+	more := bytes - s.c.responseBytes
+	switch {
+	case s.err != nil, bytes <= smallResponse, more <= 0:
+	case s.c.responseBytes == 0:
+		s.err = s.c.awaitResponseMemory(bytes)
+	default:
 		s.c.req.Deadline = time.Time{} // the request's own deadline applies only until the header
 		s.err = s.c.reserveResponse(more, true)
 	}

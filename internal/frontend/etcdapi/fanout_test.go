@@ -1,0 +1,160 @@
+package etcdapi
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
+	"pontoon/internal/testing/poll"
+	"pontoon/internal/testing/rawhttp"
+)
+
+// exhaust uses up a budget, and the slots for calls that wait for memory. release frees the budget.
+func (n *testNode) exhaust(b *fairshare.Budget) (release func()) {
+	n.server.waiting.Used.Store(maxWaiting)
+	b.Force("", b.Limit)
+	return func() { b.Release("", b.Limit) }
+}
+
+func jsonBytes(s string) string { return b64("`" + s + "`") }
+
+// jsonWatch starts a watch of one key through the JSON gateway, and returns the response after its first message.
+func (n *testNode) jsonWatch(t *testing.T, key string) *bufio.Reader {
+	t.Helper()
+	body := strings.NewReader(`{"create_request":{"key":` + jsonBytes(key) + `}}`)
+	resp, err := (&http.Client{Timeout: poll.Timeout}).Post(n.url+"/v3/watch", "application/json", body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { resp.Body.Close() })
+	lines := bufio.NewReader(resp.Body)
+	if line, err := lines.ReadString('\n'); !strings.Contains(line, "created") {
+		t.Fatalf("the watch began with %q and the error %v, want a confirmation", line, err)
+	}
+	return lines
+}
+
+// Accepted watches and observers wait for memory, however many calls are waiting, and even if an event exceeds the budget.
+func TestWatchesWaitForMemory(t *testing.T) {
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.Memory.Responses.Limit = smallResponse })
+	n.put(t, "e/1", "")
+	w := n.watch(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("e/1")})
+	w.want("0@2 created")
+	lines := n.jsonWatch(t, "e/1")
+	readAhead := []grpc.DialOption{grpc.WithStaticStreamWindowSize(1 << 20)} // the test reads the watch first
+	elections := epb.NewElectionClient(n.dial(t, clientv3.Config{DialOptions: readAhead}).ActiveConnection())
+	observer, err := elections.Observe(t.Context(), &epb.LeaderRequest{Name: []byte("e")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := observer.Recv(); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, x := range []struct {
+		budget        *fairshare.Budget
+		size, waiters int
+	}{
+		{&n.server.limits.Memory.SmallEvents, 50, 2}, // small JSON messages need no reservation
+		{&n.server.limits.Memory.Responses, 2 * smallResponse, 3},
+	} {
+		release := n.exhaust(x.budget)
+		value := strings.Repeat("v", x.size)
+		n.put(t, "e/1", value)
+		poll.Until(t, "the streams to wait", func() bool { return x.budget.WaitingClaims() == x.waiters })
+		release()
+		if got := w.next(); !strings.Contains(got, value) {
+			t.Errorf("the gRPC watch got %.80q, want a value of %d bytes", got, x.size)
+		}
+		if r, err := observer.Recv(); string(r.GetKv().GetValue()) != value {
+			t.Errorf("the observer got the error %v, want a value of %d bytes", err, x.size)
+		}
+		if line, err := lines.ReadString('\n'); !strings.Contains(line, jsonBytes(value)) {
+			t.Errorf("the JSON watch got %.80q and the error %v, want a value of %d bytes", line, err, x.size)
+		}
+	}
+}
+
+// A JSON client that does not read loses its reservation when another client needs the memory.
+func TestFrozenJSONWatchIsDisconnected(t *testing.T) {
+	n := serve(t)
+	pipes := rawhttp.NewPipeListener()
+	go n.server.Serve(conns.NewBoundedListener(pipes, 1))
+	n.put(t, "k", strings.Repeat("v", smallResponse))
+	frozen := pipes.Dial(t)
+	const body = `{"create_request":{"key":"aw==","start_revision":1}}`
+	frozen.Send(fmt.Sprintf("POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", len(body), body))
+	if _, err := frozen.Reader.ReadString('}'); err != nil {
+		t.Fatal(err)
+	}
+	budget := &n.server.limits.Memory.Responses
+	poll.Until(t, "the event to be reserved", func() bool { return budget.Used() > 0 })
+	poll.Until(t, "the connection to be closed", func() bool {
+		n.server.clock.Add(stuckSteps)
+		return budget.Reclaim("", budget.Limit)
+	})
+	if used := budget.Used(); used != 0 {
+		t.Errorf("%d bytes remain reserved, want none", used)
+	}
+}
+
+// Frozen clients must not block others, even while the budget is not completely used up.
+func TestFrozenClientsMakeRoom(t *testing.T) {
+	const limit = 1 << 20
+	newWaiter := func(s *Server) bool { return s.makeRoomForWaiter(share{&s.limits.Memory.Calls, ""}) }
+	otherToken := func(s *Server) bool { return s.limits.Memory.Calls.TryReserve("other", limit/20) }
+	for name, try := range map[string]func(*Server) bool{"a new waiter": newWaiter, "another token": otherToken} {
+		for _, frozen := range []bool{true, false} { // the other connection only has idle watches
+			s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(limit)}, Monitoring{}, zap.NewNop())
+			defer s.Close()
+			c := s.newConn(&net.TCPConn{}, nil)
+			c.identify("app")
+			const held = limit * 9 / 10
+			c.mu.budget.Force("app", held)
+			if frozen {
+				c.addUnsent(c.mu.budget, held)
+			} else {
+				c.mu.reserved = held
+			}
+			s.clock.Add(stuckSteps)
+			if got := try(s); got != frozen {
+				t.Errorf("with unsent responses: %t, %s got room: %t, want %t", frozen, name, got, frozen)
+			}
+		}
+	}
+}
+
+// If there is no memory for the response to an applied write, the error must not invite a retry.
+func TestAppliedWriteWithoutMemory(t *testing.T) {
+	n := serve(t)
+	large := strings.Repeat("v", smallResponse)
+	n.put(t, "grpc", large, "json", large)
+	n.exhaust(&n.server.limits.Memory.Responses)
+	_, err := n.dial(t, clientv3.Config{}).Put(t.Context(), "grpc", "", clientv3.WithPrevKV())
+	if !errors.Is(err, rpctypes.ErrTimeout) {
+		t.Errorf("the gRPC put returned %v, want %v", err, rpctypes.ErrTimeout)
+	}
+	_, body := n.post(t, "/v3/kv/put", `{"prev_kv":true,"key":`+jsonBytes("json")+`}`)
+	if !strings.Contains(body, "requesttimedout") { // post removes spaces
+		t.Errorf("the JSON put returned %.200s, want %v", body, rpctypes.ErrTimeout)
+	}
+	if got := n.Changes().Revision(); got != 5 {
+		t.Errorf("the revision is %d, want 5 after both puts", got)
+	}
+}

@@ -1,0 +1,152 @@
+package etcdapi
+
+import (
+	"sync/atomic"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
+)
+
+// A client that does not read keeps its responses in memory. It is disconnected once another client needs that memory.
+//
+// The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
+// only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
+
+const (
+	stuckSteps = 10 // clock steps without progress, after which a client counts as not reading
+	clockStep  = 100 * time.Millisecond
+)
+
+// runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock
+// does not catch up after the member has had no CPU.
+func (s *Server) runClock() {
+	for wait.Sleep(s.incoming.closed, clockStep) == nil {
+		s.clock.Add(1)
+	}
+}
+
+// memoryHolder is a connection whose memory is released when it is closed.
+type memoryHolder interface {
+	// stuckBytes returns the size of the selected reservations, or zero if the client is reading.
+	stuckBytes(selected reservations) int64
+	Close() error
+}
+
+// reservations reports whether a reservation is selected. unsent is true for a response, and false for a call, which
+// may be an idle watch.
+type reservations func(held share, unsent bool) bool
+
+// reclaimer returns the function for b.Reclaim. If only a principal's share is used up, and not the whole budget, the
+// function closes that principal's connections. But the share may be small only because others hold most of the memory.
+// In that case, it also closes their connections, if they have unsent responses.
+func (s *Server) reclaimer(b *fairshare.Budget) func(principal string, n int64) bool {
+	var nextSearch atomic.Int64
+	return func(principal string, n int64) bool {
+		exhausted := share{b, principal}.exhausted(n)
+		othersHoldMost := b.Held(principal) < b.Used()/2
+		return s.closeStuck(b.Name, &nextSearch, func(held share, unsent bool) bool {
+			inTheWay := exhausted || held.principal == principal || (unsent && othersHoldMost)
+			return held.Budget == b && inTheWay
+		})
+	}
+}
+
+// makeRoomForWaiter reports whether a share has room for another waiter, after closing stuck connections with unsent
+// responses if necessary. Waiters are refused before the budget is used up, so Budget.Reclaim would never be called.
+func (s *Server) makeRoomForWaiter(in share) bool {
+	responses := func(held share, unsent bool) bool { return unsent && held.Budget == in.Budget }
+	for !in.MayWait(in.principal) {
+		if !s.closeStuck(in.Name, &s.nextWaiterSearch, responses) {
+			return false
+		}
+	}
+	return true
+}
+
+// closeStuck closes the stuck connection that holds the most, and reports whether there was one. The search is slow if
+// there are many connections, so one that fails is not repeated before nextSearch, which is in Unix nanoseconds.
+func (s *Server) closeStuck(limit errs.Limit, nextSearch *atomic.Int64, selected reservations) bool {
+	now := time.Now()
+	if now.UnixNano() < nextSearch.Load() {
+		return false
+	}
+
+	var worst memoryHolder
+	most := int64(0)
+	for key := range s.conns.Range {
+		c := key.(memoryHolder)
+		if size := c.stuckBytes(selected); size > most {
+			worst = c
+			most = size
+		}
+	}
+	if worst == nil {
+		nextSearch.Store(now.Add(fairshare.ReclaimEvery).UnixNano())
+		return false
+	}
+	s.limits.Refusals.Add(limit)
+	_ = worst.Close() // the client does not read
+	return true
+}
+
+func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.now()-c.mu.progressAt < stuckSteps {
+		return 0
+	}
+
+	handlersIdle := c.mu.working == 0 && c.now()-c.mu.workedAt >= stuckSteps
+	if handlersIdle && selected(c.mu.budget, false) {
+		n = c.mu.reserved
+	}
+	for s, size := range c.mu.unsent {
+		if selected(s, true) {
+			n += size
+		}
+	}
+	return n
+}
+
+// jsonWrite is the reservation of a large JSON message. It is in Server.conns while the message is being written.
+type jsonWrite struct {
+	s    *Server
+	conn *conns.Conn
+	from share
+	size atomic.Int64 // bytes that are still reserved
+
+	written    atomic.Int64 // the value of conn.Written that stuckBytes last saw
+	progressAt atomic.Int64 // the value of Server.clock when that value was new
+}
+
+// begin is called when the message is encoded.
+func (w *jsonWrite) begin() {
+	w.progressAt.Store(w.s.clock.Load())
+	w.s.conns.Store(w, nil)
+}
+
+// release ends the reservation. Further calls have no effect.
+func (w *jsonWrite) release() {
+	w.s.conns.Delete(w)
+	w.from.Release(w.from.principal, w.size.Swap(0))
+}
+
+func (w *jsonWrite) stuckBytes(selected reservations) int64 {
+	now := w.s.clock.Load()
+	if written := w.conn.Written(); written != w.written.Load() {
+		w.progressAt.Store(now)
+		w.written.Store(written)
+	}
+	if now-w.progressAt.Load() < stuckSteps || !selected(w.from, true) {
+		return 0
+	}
+	return w.size.Load()
+}
+
+func (w *jsonWrite) Close() error {
+	w.release()
+	return w.conn.Close()
+}
