@@ -53,7 +53,7 @@ func (a *archive) derived() []int64 {
 	all := []int64{a.size}
 	for i := range a.len() {
 		b := a.block(i)
-		all = append(all, b.first, b.eventBytes)
+		all = append(all, b.first, b.eventBytes, int64(len(b.rewrites)))
 	}
 	return all
 }
@@ -77,7 +77,7 @@ func (a *archive) add(e *event, maxBlock int64) {
 //
 // A new block needs another base record for each key that keeps changing, so blocks should be large: these records take
 // at most half of a complete block, unless it reaches a limit first. But only whole blocks can be dropped, so a block
-// should be no larger than that. The base records of deleted keys are not repeated, and therefore count as events.
+// should be no larger than that. Deleted records and replaced rewrites are not repeated, so they count as events.
 func (b *block) isComplete(maxSize int64) bool {
 	repeated := b.baseBytes - b.deletedBytes
 	enoughEvents := b.eventBytes+b.deletedBytes >= max(repeated, minBlock)

@@ -71,6 +71,9 @@ func (d *Decoder) Finish(retention Retention, revision int64, current Entries) (
 	if err := errors.Join(r.archive.check(revision), d.linkEvents(&r, current)); err != nil {
 		return Recorder{}, err
 	}
+	for i := range r.archive.len() {
+		r.archive.block(i).findRewrites()
+	}
 	return r, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -60,6 +61,7 @@ func newMachine(t *rapid.T) *machine {
 func drawHistoryLimits(t *rapid.T) *history.Limits {
 	return &history.Limits{
 		Total:  rapid.SampledFrom([]int64{unlimited, unlimited, 0}).Draw(t, "total"),
+		Block:  rapid.SampledFrom([]int64{0, 5000}).Draw(t, "block"),
 		Recent: rapid.SampledFrom([]int64{0, 1000, 5000, history.MaxRecentBytes}).Draw(t, "recent"),
 	}
 }
@@ -91,7 +93,12 @@ func pickTTL(t *rapid.T) time.Duration {
 	return time.Duration(rapid.SampledFrom([]int{1, 1000, 5000, 20_000, 700_000}).Draw(t, "ttl")) * time.Millisecond
 }
 
-func drawValue(t *rapid.T) []byte { return rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "value") }
+// drawValue draws a short value, or one of a few long ones with a short ending. So the history gets both differences
+// and rewrites.
+func drawValue(t *rapid.T) []byte {
+	start := strings.Repeat(rapid.SampledFrom([]string{"", "", "", "x", "y"}).Draw(t, "filler"), 300)
+	return append([]byte(start), rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "value")...)
+}
 
 // unusualLeases are IDs at the boundaries of the valid ranges. They occur only if a client chooses them.
 var unusualLeases = []int64{MinLeaseID, -2, math.MaxInt64}

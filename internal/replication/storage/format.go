@@ -12,7 +12,7 @@ import (
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. It must not change after the first release; see
 // docs/decisions/levels.md.
-const format = 11
+const format = 12
 
 const formatFile = "format"
 

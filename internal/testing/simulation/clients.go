@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"pontoon/internal/base/errs"
@@ -171,6 +172,12 @@ func (h *clientHistory) value() []byte {
 	return []byte(fmt.Sprintf("v%d", h.values))
 }
 
+// paddedValue is like value, but often has one of two long prefixes. So the history gets both differences and rewrites.
+func (h *clientHistory) paddedValue() []byte {
+	padding := strings.Repeat(engine.Pick(h.rand, []string{"", "", "x", "y"}), 300)
+	return append([]byte(padding), h.value()...)
+}
+
 // client sends random requests, one after the other.
 func (h *clientHistory) client(c int) {
 	if h.stopped {
@@ -193,7 +200,7 @@ func (h *clientHistory) client(c int) {
 	done := func(error) { next() }
 	key := func(prefix string) string { return prefix + string(rune('a'+h.rand.IntN(3))) }
 	put := func(kind, key string, change func(*kv.Command)) {
-		c := h.write(c, kind, key, &kv.Command{Op: kv.OpPut, Key: key, Value: h.value()})
+		c := h.write(c, kind, key, &kv.Command{Op: kv.OpPut, Key: key, Value: h.paddedValue()})
 		if change != nil {
 			change(c.cmd)
 		}
