@@ -287,10 +287,11 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 		"take a snapshot after at most `n` log entries (default no limit)")
 	fs.Var((*byteSize)(&c.SnapshotBytes), "snapshot-bytes",
 		"log `size` between snapshots, or the size of the data if that is larger; "+
-			"a change counts as at least 512 bytes")
+			"a change counts as at least 512 bytes; a snapshot is also written when data and history "+
+			"have halved and shrunk by this size")
 	fs.Var((*byteSize)(&c.CatchUpBytes), "catch-up-bytes",
 		"log `size` to keep in memory for followers that restart: a small store keeps less, "+
-			"and a large one keeps 1/8 of the size of its data")
+			"and a large one keeps 1/16 of the size of its data")
 	fs.StringVar(&c.BackupDir, "backup-dir", "",
 		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every, or off "+
 			"(default backups in --data-dir)")

@@ -647,3 +647,38 @@ func TestUnfinishedAdvance(t *testing.T) {
 		t.Errorf("the data has term %d", term)
 	}
 }
+
+// Exactly one snapshot follows when the data has halved, even if that happens while another snapshot is being written.
+func TestSnapshotAfterShrinking(t *testing.T) {
+	const valueBytes = 100_000
+	for _, x := range []struct {
+		deleteBefore string // the keys are 0 to 9
+		flagValues   int64  // --snapshot-bytes, in values
+		writing      bool
+		want         int
+	}{
+		{deleteBefore: "6", flagValues: 5, want: 1},
+		{deleteBefore: "6", flagValues: 5, writing: true, want: 1},
+		{deleteBefore: "6", flagValues: 7},
+		{deleteBefore: "4", flagValues: 1},
+	} {
+		f, snapshots := newTestFSM()
+		f.Config.SnapshotBytes = x.flagValues * valueBytes
+		for i := range 10 {
+			put := kv.Command{Op: kv.OpPut, Key: strconv.Itoa(i), Value: make([]byte, valueBytes)}
+			f.Data.State.Apply(0, &kv.Batch{Commands: []kv.Command{put}}, nil)
+		}
+		f.commit(t, nil)
+		f.writing = x.writing
+		f.commit(t, kv.AppendBatch(nil, 0, 0, 0,
+			kv.AppendCommand(nil, &kv.Command{Op: kv.OpDeleteRange, Span: record.Span{End: x.deleteBefore}}),
+			kv.AppendCommand(nil, &kv.Command{Op: kv.OpEraseHistory})))
+		for range 3 {
+			f.SnapshotEnded(Snapshot{Bytes: 10 * valueBytes})
+			if *snapshots != x.want {
+				t.Fatalf("%+v: %d snapshots, want %d", x, *snapshots, x.want)
+			}
+			f.commit(t, nil)
+		}
+	}
+}
