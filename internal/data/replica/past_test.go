@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -96,4 +97,21 @@ func TestWhichViewsAreKept(t *testing.T) {
 		r.valuesAt(t, revision, record.Prefix(fmt.Sprint(i, "/")))
 	}
 	wantView(record.Span{}, true)
+}
+
+// A read of a key that has not existed since the revision needs no slot. A key that was deleted since is still found.
+func TestMissingKeyAtOldRevision(t *testing.T) {
+	r := &Replica{State: kv.NewState(), PastReads: make(chan struct{}, 1)}
+	r.applyOne(kv.Command{Op: kv.OpPut, Key: "deleted", Value: []byte("old")})
+	r.applyOne(kv.Command{Op: kv.OpDelete, Key: "deleted"})
+	if got := r.valuesAt(t, 1, record.SingleKey("deleted"))["deleted"]; got != "old" {
+		t.Errorf("the deleted key had the value %q, want %q", got, "old")
+	}
+
+	r.PastReads <- struct{}{}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := r.Read(ctx, 1, record.SingleKey("missing"), false, func(*kv.View) error { return nil }); err != nil {
+		t.Errorf("without a free slot, the read of a missing key returned %v, want success", err)
+	}
 }
