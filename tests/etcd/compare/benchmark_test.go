@@ -57,7 +57,7 @@ func (b benchmark) figure(pattern string) float64 {
 }
 
 // writeAll writes a number of keys once each. The tool chooses a new random value for each run, so a later run replaces
-// the values completely. That is the worst case for Pontoon's history, which stores the differences between versions.
+// the values completely. That is the worst case for Pontoon's history, which cannot compress such changes.
 func (c *cluster) writeAll(keys, valueBytes int) {
 	c.Helper()
 	c.benchmark(c.members, "put --sequential-keys --key-space-size=%d --total=%[1]d --val-size=%d --clients=64 --conns=4",

@@ -2,6 +2,7 @@ package compare
 
 import (
 	"context"
+	cryptorand "crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
@@ -12,6 +13,10 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"pontoon/internal/testing/poll"
 
 	"golang.org/x/sync/errgroup"
 
@@ -53,13 +58,13 @@ func TestSTM(t *testing.T) {
 
 func TestCrash(t *testing.T) {
 	compare(t, 5, func(c *cluster) {
-		c.report("pause in writes after the leader crashes", c.failoverMillis(syscall.SIGKILL), "ms")
+		c.report("pause in writes after the leader's process dies", c.failoverMillis(syscall.SIGKILL), "ms")
 	})
 }
 
 func TestHang(t *testing.T) {
 	compare(t, 5, func(c *cluster) {
-		c.report("pause in writes after the leader hangs", c.failoverMillis(syscall.SIGSTOP), "ms")
+		c.report("pause in writes after the leader hangs or loses power", c.failoverMillis(syscall.SIGSTOP), "ms")
 	})
 }
 
@@ -116,40 +121,59 @@ func TestSlowDisks(t *testing.T) {
 	})
 }
 
-// As in a small Kubernetes cluster, heartbeats change a small part of each value, and old revisions are compacted. etcd's
-// benchmark cannot write such values.
+const smallStoreKeys = 300
+
+// heartbeat returns a put of 900 bytes, of which only the last ones change. etcd's benchmark cannot write such values.
+func heartbeat(i, changedBytes int) clientv3.Op {
+	key := fmt.Sprint("/registry/leases/", i%smallStoreKeys)
+	value := make([]byte, 900)
+	_, _ = rand.NewChaCha8(sha256.Sum256([]byte(key))).Read(value) // neither read can fail
+	_, _ = cryptorand.Read(value[len(value)-changedBytes:])
+	return clientv3.OpPut(key, string(value))
+}
+
+// writeAndCompact sends a number of heartbeats, and then compacts their revisions.
+func (c *cluster) writeAndCompact(heartbeats, changedBytes int) {
+	client := c.members[0].client
+	var writers errgroup.Group
+	writers.SetLimit(16)
+	for i := range heartbeats {
+		writers.Go(func() error {
+			_, err := client.Do(c.Context(), heartbeat(i, changedBytes))
+			return err
+		})
+	}
+	harness.Must(c, writers.Wait())
+	_, err := client.Compact(c.Context(), c.put("key", "value"))
+	harness.Must(c, err)
+}
+
+// As in a small Kubernetes cluster, heartbeats change a part of each value, and old revisions are compacted.
 func TestSmallStore(t *testing.T) {
-	const keys = 300
 	compare(t, 3, func(c *cluster) {
 		c.start(1)
 		m := c.members[0]
-		heartbeat := func(i int) error {
-			key := fmt.Sprint("/registry/leases/", i%keys)
-			constantPart := make([]byte, 880)
-			_, _ = rand.NewChaCha8(sha256.Sum256([]byte(key))).Read(constantPart) // it cannot fail
-			_, err := m.client.Put(c.Context(), key, fmt.Sprintf("%s%020d", constantPart, time.Now().UnixNano()))
-			return err
+
+		// Real heartbeats take hours to fill Pontoon's history of 32 MiB. These change 36 MB within seconds. They are
+		// single puts, because large transactions would stay in etcd's log, and inflate its memory.
+		for range 20 {
+			c.writeAndCompact(10*smallStoreKeys, 600)
 		}
 
-		for range 15 {
-			revision := c.put("key", "value")
-			var writers errgroup.Group
-			writers.SetLimit(16)
-			for i := range 10 * keys {
-				writers.Go(func() error { return heartbeat(i) })
+		// The result is the peak of the last 10 of 40 s at a normal rate. By then, the stores have released what the
+		// burst needed.
+		ticks := time.Tick(time.Second / 30)
+		writeSlowly := func(seconds int) {
+			for i := range 30 * seconds {
+				<-ticks
+				_, err := m.client.Do(c.Context(), heartbeat(i, 20))
+				harness.Must(c, err)
 			}
-			harness.Must(c, writers.Wait())
-			_, err := m.client.Compact(c.Context(), revision)
-			harness.Must(c, err)
 		}
-
-		// The memory is measured after 15 s at a normal rate, when the stores have released what the burst needed.
-		ticks := time.Tick(50 * time.Millisecond)
-		for i := range keys {
-			<-ticks
-			harness.Must(c, heartbeat(i))
-		}
-		c.report("300 keys: memory without the page cache", float64(m.memory().RssAnon)/mebibyte, "MiB")
+		writeSlowly(30)
+		peakMemory := c.trackMemory(m)
+		writeSlowly(10)
+		c.report("300 keys, full history: memory without the page cache", peakMemory(), "MiB")
 	})
 }
 
@@ -167,24 +191,49 @@ func TestLargeStore(t *testing.T) {
 		before := cpuSeconds(m)
 		c.writeAll(keys, valueBytes)
 		c.report("128 MiB of data: CPU time for updates", cpuSeconds(m)-before, "s")
-		c.report("128 MiB of data: peak resident memory", float64(m.memory().VmHWM)/mebibyte, "MiB")
 		c.report("128 MiB of data: peak memory without the page cache", peakMemory(), "MiB")
+		m.listAll() // etcd's data is resident only once it has been read
+		c.report("128 MiB of data: peak resident memory after a list", float64(m.memory().VmHWM)/mebibyte, "MiB")
 
 		m.Kill()
-		c.report("128 MiB of data: disk space after updates", m.diskMiB(), "MiB")
 		m.launch()
 		m.waitReady()
 		c.report("128 MiB of data: CPU time for a restart", cpuSeconds(m), "s")
 
-		added := c.newMember()
-		added.joins = true
-		_, err := m.client.MemberAdd(c.Context(), []string{added.peerURL})
-		harness.Must(c, err)
-		start := time.Now()
-		added.launch()
-		added.waitReady()
-		c.report("128 MiB of data: time to add a member", time.Since(start).Seconds(), "s")
+		before = cpuSeconds(m)
+		c.report("128 MiB of data: time to add a member", c.addVoter().Seconds(), "s")
+		c.report("128 MiB of data: CPU time to add a member", cpuSeconds(c.members...)-before, "s")
 	})
+}
+
+// listAll reads all keys, in pages of 500.
+func (m *member) listAll() {
+	for from := "\x00"; ; {
+		page, err := m.client.Get(m.cluster.Context(), from, clientv3.WithFromKey(), clientv3.WithLimit(500))
+		harness.Must(m.cluster, err)
+		if !page.More {
+			return
+		}
+		from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+	}
+}
+
+// addVoter adds a learner, and returns the time from its start until it is promoted and serves reads. Adding a voter
+// directly would cost a single etcd member its quorum, and the new one would wait for a timeout.
+func (c *cluster) addVoter() time.Duration {
+	client := c.members[0].client
+	added := c.newMember()
+	added.joins = true
+	response, err := client.MemberAddAsLearner(c.Context(), []string{added.peerURL})
+	harness.Must(c, err)
+	start := time.Now()
+	added.launch()
+	poll.Until(c, "the learner to be promoted", func() bool {
+		_, err := client.MemberPromote(c.Context(), response.Member.ID)
+		return err == nil
+	})
+	added.waitReady()
+	return time.Since(start)
 }
 
 // put writes a key, and returns the new revision.

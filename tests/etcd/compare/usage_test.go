@@ -2,9 +2,6 @@ package compare
 
 import (
 	"context"
-	"io/fs"
-	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -59,17 +56,4 @@ func (c *cluster) trackMemory(members ...*member) (peak func() float64) {
 		stop()
 		return float64(<-result) / mebibyte
 	}
-}
-
-// diskMiB returns the space that the member's files use. The member must not be running.
-func (m *member) diskMiB() float64 {
-	var bytes int64
-	err := filepath.Walk(m.dir, func(_ string, info fs.FileInfo, err error) error {
-		if err == nil {
-			bytes += 512 * info.Sys().(*syscall.Stat_t).Blocks
-		}
-		return err
-	})
-	harness.Must(m.cluster, err)
-	return float64(bytes) / mebibyte
 }
