@@ -184,9 +184,6 @@ func (c *Conn) Write(p []byte) (int, error) {
 	}
 }
 
-// Written returns the number of bytes that have been sent. During a long write, it grows in steps of WritePiece.
-func (c *Conn) Written() int64 { return c.written.Load() }
-
 func (c *Conn) writePiece(p []byte) (int, error) {
 	if c.http2.Load() {
 		c.writing <- struct{}{}

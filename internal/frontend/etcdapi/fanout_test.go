@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -105,12 +106,10 @@ func TestFrozenJSONWatchIsDisconnected(t *testing.T) {
 	}
 	budget := &n.server.limits.Memory.Responses
 	poll.Until(t, "the event to be reserved", func() bool { return budget.Used() > 0 })
-	poll.Until(t, "the connection to be closed", func() bool {
-		n.server.clock.Add(stuckSteps)
-		return budget.Reclaim("", budget.Limit)
-	})
-	if used := budget.Used(); used != 0 {
-		t.Errorf("%d bytes remain reserved, want none", used)
+	ctx, cancel := context.WithTimeout(t.Context(), conns.WriteTimeout/2)
+	defer cancel()
+	if err := budget.Reserve(ctx, "", budget.Limit); err != nil {
+		t.Errorf("another request got %v, want the memory before the write times out", err)
 	}
 }
 

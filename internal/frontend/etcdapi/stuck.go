@@ -10,14 +10,15 @@ import (
 	"pontoon/internal/frontend/fairshare"
 )
 
-// A client that does not read keeps its responses in memory. It is disconnected once another client needs that memory.
+// A gRPC client that does not read keeps its responses in memory. It is disconnected once another client needs that
+// memory. JSON handlers write their own responses, so they use conns.Conn.CloseIfStuck instead.
 //
 // The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
 // only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
 
 const (
-	stuckSteps = 10 // clock steps without progress, after which a client counts as not reading
-	clockStep  = 100 * time.Millisecond
+	stuckSteps = conns.StuckSteps // clock steps without progress, after which a client counts as not reading
+	clockStep  = conns.StuckStep
 )
 
 // runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock
@@ -26,13 +27,6 @@ func (s *Server) runClock() {
 	for wait.Sleep(s.incoming.closed, clockStep) == nil {
 		s.clock.Add(1)
 	}
-}
-
-// memoryHolder is a connection whose memory is released when it is closed.
-type memoryHolder interface {
-	// stuckBytes returns the size of the selected reservations, or zero if the client is reading.
-	stuckBytes(selected reservations) int64
-	Close() error
 }
 
 // reservations reports whether a reservation is selected. unsent is true for a response, and false for a call, which
@@ -74,10 +68,10 @@ func (s *Server) closeStuck(limit errs.Limit, nextSearch *atomic.Int64, selected
 		return false
 	}
 
-	var worst memoryHolder
+	var worst *rpcConn
 	most := int64(0)
 	for key := range s.conns.Range {
-		c := key.(memoryHolder)
+		c := key.(*rpcConn)
 		if size := c.stuckBytes(selected); size > most {
 			worst = c
 			most = size
@@ -92,6 +86,7 @@ func (s *Server) closeStuck(limit errs.Limit, nextSearch *atomic.Int64, selected
 	return true
 }
 
+// stuckBytes returns the size of the selected reservations, or zero if the client is reading.
 func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,44 +104,4 @@ func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
 		}
 	}
 	return n
-}
-
-// jsonWrite is the reservation of a large JSON message. It is in Server.conns while the message is being written.
-type jsonWrite struct {
-	s    *Server
-	conn *conns.Conn
-	from share
-	size atomic.Int64 // bytes that are still reserved
-
-	written    atomic.Int64 // the value of conn.Written that stuckBytes last saw
-	progressAt atomic.Int64 // the value of Server.clock when that value was new
-}
-
-// begin is called when the message is encoded.
-func (w *jsonWrite) begin() {
-	w.progressAt.Store(w.s.clock.Load())
-	w.s.conns.Store(w, nil)
-}
-
-// release ends the reservation. Further calls have no effect.
-func (w *jsonWrite) release() {
-	w.s.conns.Delete(w)
-	w.from.Release(w.from.principal, w.size.Swap(0))
-}
-
-func (w *jsonWrite) stuckBytes(selected reservations) int64 {
-	now := w.s.clock.Load()
-	if written := w.conn.Written(); written != w.written.Load() {
-		w.progressAt.Store(now)
-		w.written.Store(written)
-	}
-	if now-w.progressAt.Load() < stuckSteps || !selected(w.from, true) {
-		return 0
-	}
-	return w.size.Load()
-}
-
-func (w *jsonWrite) Close() error {
-	w.release()
-	return w.conn.Close()
 }

@@ -51,11 +51,11 @@ func (c *Claim) grow(n int64) bool {
 	if c.held == 0 && b.queues.has(queueFor(c.principal, n)) {
 		return false
 	}
-	return b.tryReserve(c.principal, n-c.held, c.spare())
+	return b.tryReserve(c.principal, n-c.held, b.spare())
 }
 
 // spare returns the number of bytes that claims leave free.
-func (c *Claim) spare() int64 { return c.budget.Limit / 8 }
+func (b *Budget) spare() int64 { return b.Limit / 8 }
 
 // MustWait reports whether Cover has failed, and neither Wait nor Release has been called since.
 func (c *Claim) MustWait() bool { return c.wanted > 0 }
@@ -65,19 +65,10 @@ func (c *Claim) MustWait() bool { return c.wanted > 0 }
 func (c *Claim) Wait(ctx context.Context) error {
 	n := c.wanted
 	c.wanted = 0
-	key := queueFor(c.principal, n)
-	turn := c.budget.queues.join(key)
-	defer c.budget.queues.leave(key)
-	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
-	case <-ctx.Done():
-	}
-	if ctx.Err() != nil {
-		return c.budget.Name.Reached()
-	}
-
-	if err := c.budget.reserve(ctx, c.principal, n, c.spare()); err != nil {
+	err := c.budget.inTurn(ctx, queueFor(c.principal, n), func() error {
+		return c.budget.reserve(ctx, c.principal, n, c.budget.spare())
+	})
+	if err != nil {
 		return err
 	}
 	c.held = n
@@ -88,11 +79,41 @@ func (c *Claim) Wait(ctx context.Context) error {
 // ReserveInTurn reserves n bytes as a Claim does, for a caller that holds no other part of b. It suits the messages of
 // watches, thousands of which may wait at once. It returns errs.Overloaded if ctx ends first.
 func (b *Budget) ReserveInTurn(ctx context.Context, principal string, n int64) error {
+	if n > b.Limit/3 {
+		return b.overdraw(ctx, principal, n)
+	}
 	var c Claim
 	if c.Cover(b, principal, n) {
 		return nil
 	}
 	return c.Wait(ctx)
+}
+
+// overdraw reserves n bytes as soon as any memory is free. A message that needs most of a share would otherwise wait
+// forever while smaller ones overtake it. All such messages use one queue, so at most one of them exceeds the limit.
+func (b *Budget) overdraw(ctx context.Context, principal string, n int64) error {
+	return b.inTurn(ctx, queueKey{sizeBits: -1}, func() error {
+		if err := b.reserve(ctx, principal, 1, b.spare()); err != nil {
+			return err
+		}
+		b.Force(principal, n-1)
+		return nil
+	})
+}
+
+// inTurn joins a queue, and calls reserve when it is first. It returns errs.Overloaded if ctx ends before that.
+func (b *Budget) inTurn(ctx context.Context, key queueKey, reserve func() error) error {
+	turn := b.queues.join(key)
+	defer b.queues.leave(key)
+	select {
+	case turn <- struct{}{}:
+		defer func() { <-turn }()
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil {
+		return b.Name.Reached()
+	}
+	return reserve()
 }
 
 // Take empties the claim, and returns its n reserved bytes, which the caller must release in b.

@@ -68,3 +68,21 @@ func TestClaimGrowsAfterWait(t *testing.T) {
 		t.Errorf("%d bytes are reserved after the refusal, want only the 6200 of others", used)
 	}
 }
+
+// A huge message does not wait for an empty budget, but only one at a time exceeds the limit.
+func TestHugeMessagesTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &Budget{Limit: 1000}
+		b.Force("reader", 100)
+		for range 3 {
+			go b.ReserveInTurn(t.Context(), "watcher", 2000)
+		}
+		for range 3 {
+			synctest.Wait()
+			if got := b.Used(); got != 2100 {
+				t.Fatalf("%d bytes are reserved, want 2100 for the reader and one message", got)
+			}
+			b.Release("watcher", 2000)
+		}
+	})
+}

@@ -131,6 +131,9 @@ func (b *Budget) Release(principal string, n int64) {
 // Used returns how many bytes are reserved.
 func (b *Budget) Used() int64 { return b.bytes.Used.Load() }
 
+// HasWaiters reports whether any request is waiting for this budget.
+func (b *Budget) HasWaiters() bool { return b.waiting.Load() > 0 }
+
 // Held returns how many bytes a principal has reserved. It is zero for the empty principal, which has no share.
 func (b *Budget) Held(principal string) int64 {
 	_, held := b.bytes.add(principal, 0)

@@ -220,7 +220,7 @@ func TestAbortedHistoryIsLogged(t *testing.T) {
 	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/v1/kv/k?history=1000", nil))
 }
 
-// A watch that replays large values waits for memory beyond the request timeout.
+// A watch that replays large values waits for memory beyond the request timeout, and gives it up if its client is frozen.
 func TestReplayWaitsForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := testLimits()
@@ -242,6 +242,14 @@ func TestReplayWaitsForMemory(t *testing.T) {
 		}
 		if waited := time.Since(began); waited < 2*l.DefaultTimeout {
 			t.Errorf("the watch waited for %v, want it to wait until there is memory", waited)
+		}
+
+		watchPipe(t, h, "?key=k&from=1", "")
+		synctest.Wait()
+		began = time.Now()
+		err := budget.Reserve(t.Context(), "", budget.Limit)
+		if waited := time.Since(began); err != nil || waited.Round(time.Second) != time.Second {
+			t.Errorf("beside a frozen watch, a reservation returned %v after %v, want success after 1s", err, waited)
 		}
 	})
 }

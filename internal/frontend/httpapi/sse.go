@@ -127,6 +127,9 @@ func (s *changeStream) note(event string, id, revision int64, flags string) {
 
 // write passes the buffer to net/http, which sends it when it fills a packet.
 func (s *changeStream) write() {
+	if s.c.responseBytes > 0 {
+		defer s.c.conn.CloseIfStuck(&s.c.api.limits.Memory.Responses)()
+	}
 	if s.err == nil {
 		var n int
 		n, s.err = s.c.w.Write(*s.buf)
