@@ -50,7 +50,7 @@ func (r *Request) CheckRead(spans ...record.Span) error {
 	if r.Caller.CheckRead(spans...) == nil {
 		return nil
 	}
-	if err := r.Wait(r.Access.Tokens.FreshTokens); err != nil {
+	if err := r.Wait(r.Access.Tokens.CatchUp); err != nil {
 		return err
 	}
 	return r.Caller.CheckRead(spans...)
@@ -61,7 +61,7 @@ func (r *Request) CheckCanWrite() error {
 	if r.CanWrite() {
 		return nil
 	}
-	if err := r.Read(r.Access.Tokens.FreshTokens); err != nil {
+	if err := r.Read(r.Access.Tokens.CatchUp); err != nil {
 		return err
 	}
 	if !r.CanWrite() {
@@ -141,7 +141,7 @@ func (r *Request) Read(f func(context.Context) error) error {
 func (r *Request) ChangeCluster(change func(context.Context) error) error {
 	res := kv.Result{Changed: true} // unless the store reports otherwise
 	err := r.Wait(func(ctx context.Context) error {
-		if err := r.Access.Tokens.FreshTokens(ctx); err != nil {
+		if err := r.Access.Tokens.CatchUp(ctx); err != nil {
 			return err
 		}
 		if err := r.StillAllowed(); err != nil {
@@ -164,7 +164,7 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 	err = r.Wait(func(ctx context.Context) (err error) {
 		res, err = r.proposeSigned(ctx, propose, command)
 		if errors.Is(err, errs.Forbidden) && !r.HasAllRights() { // as in CheckRead
-			if err = r.Access.Tokens.FreshTokens(ctx); err == nil {
+			if err = r.Access.Tokens.CatchUp(ctx); err == nil {
 				res, err = r.proposeSigned(ctx, propose, command)
 			}
 		}

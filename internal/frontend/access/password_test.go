@@ -28,7 +28,7 @@ import (
 // stateTokens are the tokens of a state that no goroutine changes.
 type stateTokens struct{ *kv.State }
 
-func (stateTokens) FreshTokens(context.Context) error { return nil }
+func (stateTokens) CatchUp(context.Context) error     { return nil }
 func (stateTokens) AwaitReplay(context.Context) error { return nil }
 func (stateTokens) Replaying() bool                   { return false }
 
