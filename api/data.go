@@ -238,7 +238,7 @@ type History struct {
 
 // Lease describes a lease. Durations are in Go's format, such as "29.5s".
 type Lease struct {
-	ID        string   `json:"id"` // decimal digits
+	ID        int64    `json:"id,string"` // in JSON, a decimal number in a string
 	TTL       string   `json:"ttl"`
 	Remaining string   `json:"remaining"` // until it ends, if it is not renewed
 	Keys      []string `json:"keys"`      // the first 1,000 attached keys; KeysB64 has those that are not UTF-8

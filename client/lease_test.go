@@ -134,7 +134,7 @@ func TestReleaseWithoutIdempotencyKey(t *testing.T) {
 				}
 				return x.script(req)
 			})
-			if err := cl.revokeLease(t.Context(), "5"); !errors.Is(err, x.want) {
+			if err := cl.revokeLease(t.Context(), 5); !errors.Is(err, x.want) {
 				t.Errorf("got %v, want %v", err, x.want)
 			}
 		})

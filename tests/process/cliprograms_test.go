@@ -4,6 +4,7 @@ package process
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -35,7 +36,7 @@ func TestCommandsWithPrograms(t *testing.T) {
 		if err := json.Unmarshal([]byte(a.Body), &list); err != nil || len(list.Leases) == 0 {
 			return false
 		}
-		admin.Want(http.StatusNoContent, http.MethodDelete, "/v1/leases/"+list.Leases[0].ID, "")
+		admin.Want(http.StatusNoContent, http.MethodDelete, fmt.Sprint("/v1/leases/", list.Leases[0].ID), "")
 		return true
 	})
 

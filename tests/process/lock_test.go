@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"syscall"
 	"testing"
 	"time"
@@ -45,7 +46,7 @@ func TestClientLock(t *testing.T) {
 	s.Procs[2].Signal(syscall.SIGCONT)
 
 	// As if the holder had been frozen for longer than its TTL.
-	harness.Must(t, second.Do(ctx, "DELETE", "/v1/leases/"+held.ID, nil, nil))
+	harness.Must(t, second.Do(ctx, "DELETE", fmt.Sprint("/v1/leases/", held.ID), nil, nil))
 	harness.Must(t, <-waiting)
 	if next.Fence <= held.Fence {
 		t.Errorf("the fencing token went from %d to %d, want it to increase", held.Fence, next.Fence)

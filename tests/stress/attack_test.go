@@ -319,8 +319,8 @@ func (a *intruder) observe(admin, writer *harness.Process) usage {
 	st := tryJSON[api.Status](admin, http.MethodGet, "/v1/status", "")
 	a.compacted.Store(st.CompactRevision)
 	a.revision.Store(st.Revision)
-	if id := tryJSON[api.Lease](writer, http.MethodPost, "/v1/leases", `{"ttl":"20s"}`).ID; id != "" {
-		a.lease.Store(harness.Decode[int64](admin.T, id))
+	if id := tryJSON[api.Lease](writer, http.MethodPost, "/v1/leases", `{"ttl":"20s"}`).ID; id != 0 {
+		a.lease.Store(id)
 	}
 	token := tryJSON[api.Token](admin, http.MethodGet, "/v1/tokens/writer", "")
 	return usage{token.Bytes, token.Keys, (st.Sizes.WALBytes + st.Sizes.SnapshotBytes) >> 20}

@@ -116,7 +116,7 @@ func (c *Call) listLeases() error {
 		return err
 	}
 	if more {
-		list.Next = list.Leases[len(page)-1].ID
+		list.Next = strconv.FormatInt(page[len(page)-1].ID, 10)
 	}
 	return c.writeJSON(http.StatusOK, list)
 }
@@ -173,7 +173,7 @@ func (c *Call) revokeLease() error {
 
 func apiLease(l *replica.LeaseInfo) api.Lease {
 	a := api.Lease{
-		ID:        strconv.FormatInt(l.ID, 10),
+		ID:        l.ID,
 		TTL:       l.TTL.String(),
 		Remaining: l.Remaining.String(),
 		Keys:      []string{},
