@@ -52,7 +52,7 @@ func (s survey) historyAdvice() string {
 			return "the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes"
 		case api.MemoryLow:
 			return s.reword(status.ID, "the history was shortened for lack of memory: "+
-				"to keep more, add memory, and raise --max-data-bytes if it is set")
+				"to keep more, add memory, raise --max-data-bytes if it is set, and restart the members")
 		}
 	}
 	return ""

@@ -99,7 +99,7 @@ func TestProcessCommands(t *testing.T) {
 	run(0, `\d+ keys restored(, 1 had expired)?; the store is at revision \d+\n`, "restore", "all.ndjson")
 	exact()
 
-	token := strings.TrimSpace(run(0, `ptn_web_\w+\n`, "token", "create", "web", "--read", "app/"))
+	token := run(0, `ptn_web_\w+`, "token", "create", "web", "--read", "app/")
 	run(0, `(?s).*web +read "app/"\n.*`, "token", "list")
 	run(0, "two", "get", "app/b", "--token", token)
 	run(1, "", "put", "app/b", "three", "--token", token)
@@ -115,7 +115,7 @@ func TestProcessCommands(t *testing.T) {
 	rotate := s.begin("token", "update", "web", "--read", "app/", "--new-secret", "--overlap", "1h")
 	rotate.WantExit(0)
 	rotate.WantLog(`new rights: read "app/"`)
-	if out := rotate.Stdout(); !regexp.MustCompile(`^ptn_web_\w+\n$`).MatchString(out) {
+	if out := rotate.Stdout(); !regexp.MustCompile(`^ptn_web_\w+$`).MatchString(out) {
 		t.Errorf("token update printed %q, want only the new secret", out)
 	}
 	run(0, `web\tread "app/"\n`, "token", "update", "web", "--max-keys", "0")

@@ -233,3 +233,11 @@ func TestJobReadsFromTerminal(t *testing.T) {
 	harness.Must(t, err)
 	j.WantExit(7)
 }
+
+// A terminal would change a backup's line breaks, and mix messages into it.
+func TestBackupRefusesTerminal(t *testing.T) {
+	t.Parallel()
+	_, device := newTerminal(t)
+	run := commandsFor(t, harness.StartCluster(t, 1).Procs[1])
+	run(2, "", "backup", device).WantLog("omit -t")
+}

@@ -171,7 +171,7 @@ func (m *Monitor) Problem() error {
 	case m.DiskLow():
 		return errors.New("the disk of this member is nearly full (bytes or inodes; see df and df -i); free some space")
 	case m.MemoryLow():
-		return fmt.Errorf("%w, and writes that add data are rejected; delete keys, or give all members more memory",
+		return fmt.Errorf("%w, and writes that add data are rejected; delete keys, or give all members more memory and restart them",
 			errs.MemoryLow)
 	case m.VolumeTooSmall():
 		return fmt.Errorf("%w; delete keys, or enlarge the volumes", m.volumeError())
@@ -299,7 +299,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 			memoryWasLow = low
 			if low {
 				log.Error("memory is nearly full: rejecting writes that add data; "+
-					"delete keys, or give all members more memory",
+					"delete keys, or give all members more memory and restart them",
 					zap.Int64("data_bytes", m.Data()),
 					zap.Int64("max_data_bytes", m.MaxData()),
 					zap.Int64("heap_bytes", m.heap.Load()),
