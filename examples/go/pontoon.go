@@ -61,8 +61,8 @@ func get(ctx context.Context, c *client.Client, key string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%s\n", entry.Value)
-	return nil
+	_, err = os.Stdout.Write(entry.Value)
+	return err
 }
 
 // watch prints the keys that have the prefix, and then each change.

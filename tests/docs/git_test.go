@@ -1,0 +1,41 @@
+//go:build long
+
+package docs
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"pontoon/tests/internal/harness"
+)
+
+// The recipe for Git keeps every byte, can be repeated, and changes nothing if it cannot read the files.
+func TestGitRecipe(t *testing.T) {
+	t.Parallel()
+	page := harness.ReadFile(t, "../../docs/recipes.md")
+	pack := harness.Submatches(`(?ms)^(pack\(\) \{.*?^\}\n)`, page)[0]
+	restore := harness.Submatches(`(?m)^(pontoon restore settings.*--yes)`, page)[0]
+	s := harness.StartCluster(t, 1)
+	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
+	work := t.TempDir()
+	for _, dir := range []string{"settings", "empty", "unreadable"} {
+		harness.Must(t, os.Mkdir(filepath.Join(work, dir), 0o700))
+	}
+	for _, v := range harness.AwkwardValues {
+		harness.WriteFile(t, work, "settings/"+v.Name, v.Bytes)
+	}
+	harness.WriteFile(t, work, "unreadable/a", "")
+	harness.Must(t, os.Symlink("missing", filepath.Join(work, "unreadable/b")))
+
+	for _, dir := range []string{"settings", "./settings/", work + "/settings", "empty", "unreadable", "missing"} {
+		script := pack + `pack "$0" > settings.ndjson; ` + restore
+		code := harness.Run(t, harness.Command(work, env, "sh", "-c", script, dir)).Wait()
+		if want := filepath.Base(dir) == "settings"; (code == 0) != want {
+			t.Errorf("with the directory %s, the exit code is %d; want success: %t", dir, code, want)
+		}
+		for _, v := range harness.AwkwardValues {
+			s.Procs[1].WantValue("settings/", v)
+		}
+	}
+}
