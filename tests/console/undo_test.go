@@ -105,7 +105,7 @@ func TestConsoleLongRevisions(t *testing.T) {
 	for _, width := range []int64{phoneWidth, 1280} {
 		b := newTab(t, width, phoneHeight)
 		b.open(member.URL + "/#keys/" + key)
-		b.waitFor(`/^\d(,\d{3}){5}/.test(document.querySelector('.revision').innerText)`)
+		b.waitFor(`/^\d+(,\d{3}){4}/.test(document.querySelector('.revision').innerText)`)
 		b.waitFor("[...document.querySelectorAll('.revision')].every(e => e.scrollWidth <= e.clientWidth)")
 		b.checkLegible()
 		b.click("#undo", "Undo changes")

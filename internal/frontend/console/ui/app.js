@@ -2,6 +2,7 @@
 
 import {latestWriteRate, takeSample} from './charts.js';
 import {drawCluster} from './cluster.js';
+import {confirmLeaving} from './editor.js';
 import {updateElection} from './election.js';
 import {updateExpiry} from './facts.js';
 import {drawHeader} from './header.js';
@@ -11,7 +12,7 @@ import {loadTree, pollWhileBusy} from './loading.js';
 import {interruptLongRead} from './longread.js';
 import {addresses, loadMemberTable, memberName, members, pollMembers, switchMember} from './members.js';
 import {onListClick, onListKeyDown} from './navigation.js';
-import {showMessage, showRefusal} from './notice.js';
+import {showFailure, showMessage} from './notice.js';
 import {updateRecent} from './recent.js';
 import {loadRights} from './rights.js';
 import {search} from './search.js';
@@ -83,7 +84,7 @@ function onVisibilityChange() {
 
 // ---- The keyboard.
 
-const showHelp = () => openHelp().catch(showRefusal);
+const showHelp = () => openHelp().catch(showFailure);
 
 // shortcuts apply unless the user is typing.
 const shortcuts = {
@@ -131,7 +132,7 @@ let searchTimer = 0;
 
 function scheduleSearch() {
   clearTimeout(searchTimer);
-  searchTimer = setTimeout(() => search($('search').value).catch(showRefusal), searchDelayMs);
+  searchTimer = setTimeout(() => search($('search').value).catch(showFailure), searchDelayMs);
 }
 
 function focusSearch() {
@@ -246,6 +247,7 @@ $('to-recent').onclick = () => {
 $('help-open').onclick = showHelp;
 $('token-form').onsubmit = onTokenSubmit;
 addEventListener('keydown', onKeyDown);
+addEventListener('beforeunload', confirmLeaving);
 addEventListener('hashchange', showView);
 addEventListener('resize', redrawTree);
 addEventListener('unauthorized', event => askForToken(event.detail));

@@ -1,7 +1,7 @@
 // What users can do with all keys of a folder: export them, delete them, and undo changes.
 
 import {ask} from './dialog.js';
-import {el, keyText, listKeys, plural, query, sendRequest} from './lib.js';
+import {el, getJSON, keyText, listKeys, plural, query, sendRequest} from './lib.js';
 import {mayWrite} from './rights.js';
 import {undoKeys} from './undo.js';
 
@@ -45,8 +45,7 @@ async function deleteIfUnchanged(prefix, revision) {
   const prefix_b64 = btoa(prefix);
   const condition = {prefix_b64, op: '<', mod_revision: revision + 1};
   const body = JSON.stringify({if: [condition], then: [{delete: {prefix_b64}}]});
-  const response = await sendRequest('/v1/txn', {method: 'POST', body});
-  const result = await response.json();
+  const result = await getJSON('/v1/txn', {method: 'POST', body});
   return result.succeeded;
 }
 

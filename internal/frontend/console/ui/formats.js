@@ -75,7 +75,7 @@ function stringsOf(entry) {
 }
 
 // compactJSON removes the white space between JSON tokens. It avoids parsing, which would change long numbers.
-export const compactJSON = json => json.replace(/("(?:[^"\\]|\\.)*")|\s+/g, '$1');
+const compactJSON = json => json.replace(/("(?:[^"\\]|\\.)*")|\s+/g, '$1');
 
 // indentJSON returns JSON with one field or element on each line. Like compactJSON, it works token by token.
 function indentJSON(json) {

@@ -8,6 +8,8 @@ import {isReadOnly} from './rights.js';
 import {selection} from './selection.js';
 import {drawValue} from './value.js';
 
+const maxWatchSilenceMs = 12_000; // more than two of the watch's progress intervals
+
 // drawHeader updates the header, the title and the notice, and decides whether the data counts as outdated.
 export function drawHeader() {
   if (!currentMember.status) return;
@@ -24,7 +26,9 @@ export function drawHeader() {
 
 // updateStaleness decides whether the member's data may be outdated. The right pane shows this, too.
 function updateStaleness() {
-  const isStale = !summarizeCluster().leader || !!currentMember.unavailableReason;
+  const {unavailableReason, isOtherCluster, watchHeardAtMs} = currentMember;
+  const isWatchBroken = watchHeardAtMs !== null && Date.now() - watchHeardAtMs > maxWatchSilenceMs;
+  const isStale = !summarizeCluster().leader || !!unavailableReason || isOtherCluster || isWatchBroken;
   if (isStale === currentMember.isStale) return;
   currentMember.isStale = isStale;
   if (!selection.editor) drawValue();
@@ -35,10 +39,14 @@ function pageTitle() {
   return currentMember.isStale ? 'Unavailable – Pontoon' : 'Pontoon';
 }
 
+function freshness() {
+  if (currentMember.isStale) return 'May be outdated,';
+  return currentMember.watchHeardAtMs === null ? 'Loaded' : 'Live';
+}
+
 function sourceText() {
   if (isSilent()) return `No response for ${formatDuration(secondsSinceResponse())}`;
-  const freshness = currentMember.isStale ? 'May be outdated,' : 'Live';
   const access = isReadOnly() ? ', read only' : '';
   const revision = formatNumber(currentMember.status.revision);
-  return `${freshness} from member ${memberName(currentMember.id)}, revision ${revision}${access}`;
+  return `${freshness()} from member ${memberName(currentMember.id)}, revision ${revision}${access}`;
 }

@@ -143,6 +143,8 @@ export const currentMember = {
   respondedAtMs: Date.now(),
   isStale: false, // its data may be outdated
   unavailableReason: '', // why it rejected the latest watch with status 503; empty if it did not
+  watchHeardAtMs: null, // when the watch last showed that it works; 0 if it has failed, and null if there is none
+  isOtherCluster: false, // it now belongs to another cluster than the data on the page
 };
 
 export const secondsSinceResponse = () => (Date.now() - currentMember.respondedAtMs) / 1000;
@@ -150,9 +152,16 @@ export const secondsSinceResponse = () => (Date.now() - currentMember.respondedA
 // isSilent reports whether the member has stopped responding.
 export const isSilent = () => secondsSinceResponse() > maxSilenceSeconds;
 
-function throwNoResponse() {
-  throw Object.assign(new Error('the member is not responding'), {silent: true});
+// requestError returns the error for a request with the given options. All requests except reads have a method.
+const requestError = (options, message, fields) =>
+  Object.assign(new Error(message), fields, {isWrite: !!options?.method});
+
+function throwNoResponse(options) {
+  throw requestError(options, 'the member is not responding', {silent: true});
 }
+
+// isOutcomeUnknown reports whether a write that has failed may have taken effect anyway.
+export const isOutcomeUnknown = error => error.outcome !== 'not_applied' && error.outcome !== 'applied';
 
 // sendRequest sends a request, and returns a successful response. Otherwise it throws an error that has either the
 // field silent, or the status and the fields of the response's problem details. Status 401 also dispatches an
@@ -162,22 +171,25 @@ export async function sendRequest(path, {url = currentMember.url, ...options} = 
   const token = sessionStorage.getItem('token');
   if (token) headers.Authorization = `Bearer ${token}`;
   const settings = {signal: AbortSignal.timeout(requestTimeoutMs), cache: 'no-store', ...options, headers};
-  const response = await fetch(url + path, settings).catch(throwNoResponse);
+  const response = await fetch(url + path, settings).catch(() => throwNoResponse(options));
 
   const problem = response.ok ? null : await response.json().catch(() => ({}));
-  if (response.status >= 500 && !problem.code) throwNoResponse(); // sent by a proxy that cannot reach the member
+  if (response.status >= 500 && !problem.code) throwNoResponse(options); // a proxy cannot reach the member
   currentMember.respondedAtMs = Date.now();
   if (response.ok) return response;
 
   const message = problem.detail || problem.title || response.statusText || `status ${response.status}`;
   if (response.status === 401) dispatchEvent(new CustomEvent('unauthorized', {detail: token && message}));
-  throw Object.assign(new Error(message), problem, {status: response.status});
+  throw requestError(options, message, {...problem, status: response.status});
 }
 
 // getJSON is like sendRequest, but returns the response's JSON.
 export async function getJSON(path, options) {
   const response = await sendRequest(path, options);
-  return response.text().then(parse).catch(throwNoResponse);
+  return response
+    .text()
+    .then(parse)
+    .catch(() => throwNoResponse(options));
 }
 
 // parse is like JSON.parse, but keeps member IDs exact. They have up to 64 bits, but a number has only 53, so longer
@@ -217,13 +229,15 @@ export function writeKey(method, key, {body, queryString = '', headers} = {}) {
   });
 }
 
-// watch calls onMessage for each message of a watch, until the watch ends or is aborted.
-export async function watch(queryOptions, signal, onMessage) {
+// watch calls onOpen once the member has accepted a watch, and then onMessage for each message, until the watch ends
+// or is aborted.
+export async function watch(queryOptions, signal, {onOpen, onMessage}) {
   const response = await sendRequest(`/v1/watch?${queryOptions}`, {signal}).catch(error => {
     if (error.status === 503) currentMember.unavailableReason = error.message;
     throw error;
   });
   currentMember.unavailableReason = '';
+  onOpen();
 
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let partialLine = '';

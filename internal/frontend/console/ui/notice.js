@@ -1,6 +1,6 @@
 // The notice below the header. It shows a recent message, or otherwise why the page's data may be outdated.
 
-import {$, currentMember, el, isSilent} from './lib.js';
+import {$, currentMember, el, isOutcomeUnknown, isSilent} from './lib.js';
 import {describeCluster, memberName, otherMembers, summarizeCluster} from './members.js';
 
 const messageDurationMs = 10000;
@@ -13,8 +13,15 @@ export function showMessage(text, className = '') {
   drawNotice();
 }
 
-// showRefusal shows the error of a request that the user has made.
-export const showRefusal = error => showMessage(`Rejected: ${error.message}.`, 'trouble');
+// showFailure shows the error of a request that the user has made. For a write, it also shows the outcome.
+export const showFailure = error => showMessage(describeError(error), 'trouble');
+
+// describeError returns the sentence that showFailure shows.
+export function describeError(error) {
+  if (!error.isWrite) return `The request failed: ${error.message}.`;
+  if (isOutcomeUnknown(error)) return `The change may or may not have been applied: ${error.message}.`;
+  return `${error.outcome === 'applied' ? 'Partly applied' : 'Not applied'}: ${error.message}.`;
+}
 
 export function drawNotice() {
   if (!currentMember.status) return;
@@ -35,6 +42,7 @@ function problemText() {
   if (isSilent()) {
     return `Member ${name} is not responding. This page shows the last known data and keeps trying to reconnect. `;
   }
+  if (currentMember.isOtherCluster) return 'The cluster has been replaced. Reload this page to see its data. ';
   const cluster = summarizeCluster();
   const isClusterViewOpen = !$('cluster-view').hidden;
   if (!cluster.leader && !isClusterViewOpen) return `${describeCluster(cluster).join('. ')} `;

@@ -28,10 +28,13 @@ export const warning = text => el('p', {className: 'warning'}, text);
 // describePlan returns the elements that show a plan for a change or a backup.
 export function describePlan(plan) {
   const title = plan.backup ? warning(describeBackup(plan)) : describeChange(plan.change);
-  const parts = [title, ...describeTotals(plan), ...describeBrokenJSON(plan), ...describeKeys(plan)];
+  const parts = [title, ...describeEffects(plan)];
   if (!changesKeys(plan)) parts.push(el('h3', {}, 'Nothing to undo'));
   return parts;
 }
+
+// describeEffects returns the elements that show what a plan changes.
+export const describeEffects = plan => [...describeTotals(plan), ...describeBrokenJSON(plan), ...describeKeys(plan)];
 
 // describeTotals summarizes a plan with several groups, because the first group's values may fill the screen.
 function describeTotals(plan) {

@@ -6,7 +6,18 @@
 import {authorOf, effectOf, listActions, nameOf, periodOf, revisionsOf} from './actions.js';
 import {describeCommand} from './command.js';
 import {ask, field} from './dialog.js';
-import {$, el, explainError, getJSON, idempotencyHeader, keyPath, keyText, parentsOf, query} from './lib.js';
+import {
+  $,
+  el,
+  explainError,
+  getJSON,
+  idempotencyHeader,
+  isOutcomeUnknown,
+  keyPath,
+  keyText,
+  parentsOf,
+  query,
+} from './lib.js';
 import {interruptLongRead, longRead} from './longread.js';
 import {
   changesKeys,
@@ -116,7 +127,7 @@ class UndoDialog {
   async run() {
     while (await this.confirm()) {
       try {
-        showResult(await apply(this.plannedRequest));
+        showResult(await applyPlan(this.plannedRequest, {headers: idempotencyHeader()}));
         return true;
       } catch (error) {
         this.failure.textContent = describeFailure(error);
@@ -275,21 +286,26 @@ function selectionOf(request) {
   return options.filter(option => /^(key|prefix|match)=/.test(option)).join('&');
 }
 
-// showResult shows the result of an undo until the user dismisses it, and offers to reverse it. The console applies
-// only atomic plans, so the revisions contain no changes by other clients.
-function showResult(result) {
+// showResult shows the result of an undo or an import until the user dismisses it, and offers to reverse it. The
+// console applies only atomic plans, so the revisions contain no changes by other clients.
+export function showResult(result, text = describeResult(result), reverseLabel = 'Reverse this undo') {
   const change = revisionsOf({first_revision: result.first_revision, last_revision: result.revision});
-  const reverse = el('button', {onclick: () => undoChange(query({change, match: '*'}))}, 'Reverse this undo');
+  const reverse = el('button', {onclick: () => undoChange(query({change, match: '*'}))}, reverseLabel);
   const dismiss = el('button', {onclick: () => $('undone').replaceChildren()}, 'Dismiss');
-  $('undone').replaceChildren(el('p', {}, describeResult(result)), reverse, dismiss);
+  $('undone').replaceChildren(el('p', {}, text), reverse, dismiss);
 }
 
-// apply applies a plan, however long that takes, and shows a dialog in the meantime.
-async function apply(request) {
-  const note = el('p', {}, 'Keep this page open until the undo has finished.');
-  const closed = ask('Applying the plan…', [note]);
+// applyPlan applies a plan, however long that takes. options has the headers or the body of the request.
+export function applyPlan(request, options) {
+  return whileWaiting('Applying the plan…', getJSON(`/v1/undo?${request}`, {method: 'POST', signal: null, ...options}));
+}
+
+// whileWaiting shows a dialog until a response has arrived, and returns that response.
+export async function whileWaiting(title, response) {
+  const note = el('p', {}, 'Keep this page open until this step has finished.');
+  const closed = ask(title, [note]);
   try {
-    return await getJSON(`/v1/undo?${request}`, {method: 'POST', headers: idempotencyHeader(), signal: null});
+    return await response;
   } finally {
     if (note.isConnected) $('ask').close();
     await closed;
@@ -298,8 +314,7 @@ async function apply(request) {
 
 // describeFailure says why applying a plan failed, and whether it may have been applied anyway.
 function describeFailure(error) {
-  const mayBeApplied = error.outcome !== 'not_applied' && error.outcome !== 'applied';
-  const summary = mayBeApplied ? 'The undo may or may not have been applied' : 'The undo failed';
+  const summary = isOutcomeUnknown(error) ? 'The undo may or may not have been applied' : 'The undo failed';
   // The hint for precondition_failed is to make a new plan, which the dialog does on its own.
   const reason = error.code === 'precondition_failed' ? `${error.message}.` : explainError(error);
   return `${summary}: ${reason} The new plan below shows what is left to do.`;

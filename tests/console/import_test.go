@@ -1,0 +1,106 @@
+//go:build long
+
+package console
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"pontoon/tests/internal/harness"
+)
+
+// keepDownloads makes the page keep its latest download in window.download, instead of saving it.
+const keepDownloads = `URL.createObjectURL = blob => { window.download = blob; return ''; };
+	document.createElement = new Proxy(document.createElement, {apply(create, self, args) {
+		const node = create.apply(self, args);
+		if (args[0] === 'a') node.addEventListener('click', event => node.download && event.preventDefault());
+		return node;
+	}});`
+
+// preview selects a file for an import. content is an expression for a string or a Blob.
+func (b *tab) preview(content string) {
+	b.t.Helper()
+	b.click("#to-cluster", "")
+	b.click("#changes button", "Import keys")
+	b.waitForText("#ask", "Tokens and keys with leases are skipped")
+	b.waitFor(`(files => {
+		files.items.add(new File([` + content + `], 'export.ndjson'));
+		return document.querySelector('#ask input').files = files.files;
+	})(new DataTransfer())`)
+	b.click("#ask button", "Preview")
+}
+
+// exportOf returns an expression for a complete export with these lines.
+func exportOf(lines ...string) string {
+	return quote(fmt.Sprintf("%s\n"+`{"end":true,"items":%d,"revision":1}`, strings.Join(lines, "\n"), len(lines)))
+}
+
+// The console imports what it has exported, keeps the history, and can undo the import.
+func TestConsoleImport(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	for _, v := range harness.AwkwardValues {
+		member.Put("app/"+v.Name, v.Bytes)
+	}
+	member.Want(http.StatusCreated, http.MethodPut, "/v1/kv/app/lock?ttl=1h", "")
+	b := newTab(t, 1280, 800, keepDownloads)
+	b.open(member.URL)
+	b.openFolder("app/")
+	b.click("#ask button", "Export")
+	b.waitFor("window.download")
+	member.Want(http.StatusOK, http.MethodDelete, "/v1/kv?prefix=app/", "")
+	member.Put("app/empty", "newer")
+
+	b.preview("window.download")
+	b.waitForText("#undo-plan", "Overwrite 1 key. Skip 1 key with a lease")
+	b.checkLegible()
+	member.Get("app/empty", "newer")
+	b.click("#ask button", "Import")
+	b.waitForText("#undone", fmt.Sprintf("Imported %d keys", len(harness.AwkwardValues)))
+	for _, v := range harness.AwkwardValues {
+		member.WantValue("app/", v)
+	}
+	member.Want(http.StatusOK, http.MethodGet, "/v1/kv/app/empty?revision=2", "")
+
+	b.click("#undone button", "Undo this import")
+	b.click("#ask button[value=Undo]", "")
+	b.waitForText("#undone", "were deleted")
+	member.Get("app/empty", "newer")
+	if left := len(member.Export("")); left != 1 {
+		t.Errorf("%d keys are left after the undo, want 1", left)
+	}
+}
+
+// An import writes nothing unless the file is complete, and the plan is atomic, deletes nothing and touches no lease.
+func TestConsoleImportRefusals(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("k", "old")
+	const line = `{"key":"k","value":"new"}`
+	var large []string
+	for i := range 6 {
+		large = append(large, fmt.Sprintf(`{"key":"large/%d","value":%q}`, i, strings.Repeat("v", 900_000)))
+	}
+	b := newTab(t, 1280, 800)
+	b.open(member.URL)
+	for want, content := range map[string]string{
+		"Nothing was imported":                 quote(line + "\n"),
+		"Nothing to import":                    exportOf(`{"key":"k","value":"old"}`),
+		"never does. Use pontoon restore":      exportOf(`{"key":"k","delete":true}`),
+		"one transaction. Use pontoon restore": exportOf(large...),
+	} {
+		b.preview(content)
+		b.waitForText("#ask", want)
+		b.click("#ask .bar button:only-child", "Close")
+	}
+	member.Get("k", "old")
+
+	b.preview(exportOf(line))
+	b.waitForText("#undo-plan", "Overwrite 1 key")
+	member.Want(http.StatusNoContent, http.MethodPut, "/v1/kv/k?ttl=1h", "theirs")
+	b.click("#ask button", "Import")
+	b.waitForText("#ask", "Not applied")
+	member.Get("k", "theirs")
+}
