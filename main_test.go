@@ -22,6 +22,7 @@ import (
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
@@ -169,7 +170,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		level := s.node.Table().Members[0].Level
 		limited := s.store.data.History().Limits().Total == 50<<20
-		if q.DiskLow() || level != 1 || !limited {
+		if q.DiskLow() || level != membership.Level || !limited {
 			t.Fatalf("disk low: %v; level %d; data and history are limited to 50 MiB: %v", q.DiskLow(), level, limited)
 		}
 		_, err = s.store.put(ctx, "k", []byte("v"))
