@@ -17,7 +17,7 @@ export function ask(question, content, ...actions) {
   const dialog = $('ask');
   dialog.replaceChildren(form);
   dialog.returnValue = '';
-  dialog.showModal();
+  if (!dialog.open) dialog.showModal();
   return new Promise(resolve => {
     dialog.onclose = () => resolve(dialog.returnValue);
   });

@@ -8,8 +8,6 @@ import {isReadOnly} from './rights.js';
 import {selection} from './selection.js';
 import {drawValue} from './value.js';
 
-const maxWatchSilenceMs = 12_000; // more than two of the watch's progress intervals
-
 // drawHeader updates the header, the title and the notice, and decides whether the data counts as outdated.
 export function drawHeader() {
   if (!currentMember.status) return;
@@ -26,9 +24,8 @@ export function drawHeader() {
 
 // updateStaleness decides whether the member's data may be outdated. The right pane shows this, too.
 function updateStaleness() {
-  const {unavailableReason, isOtherCluster, watchHeardAtMs} = currentMember;
-  const isWatchBroken = watchHeardAtMs !== null && Date.now() - watchHeardAtMs > maxWatchSilenceMs;
-  const isStale = !summarizeCluster().leader || !!unavailableReason || isOtherCluster || isWatchBroken;
+  const {unavailableReason, isOtherCluster, watchState} = currentMember;
+  const isStale = !summarizeCluster().leader || !!unavailableReason || isOtherCluster || watchState === 'broken';
   if (isStale === currentMember.isStale) return;
   currentMember.isStale = isStale;
   if (!selection.editor) drawValue();
@@ -41,7 +38,7 @@ function pageTitle() {
 
 function freshness() {
   if (currentMember.isStale) return 'May be outdated,';
-  return currentMember.watchHeardAtMs === null ? 'Loaded' : 'Live';
+  return currentMember.watchState === 'working' ? 'Live' : 'Loaded';
 }
 
 function sourceText() {

@@ -5,7 +5,7 @@ import {ask, field} from './dialog.js';
 import {el, getJSON, plural} from './lib.js';
 import {describeError} from './notice.js';
 import {changesKeys, describeEffects, warning} from './plan.js';
-import {applyPlan, showResult, whileWaiting} from './undo.js';
+import {applyPlan, showResult} from './undo.js';
 
 const title = 'Import keys';
 const request = 'restore=true&match=*&overwrite=true';
@@ -37,9 +37,9 @@ async function askForFile() {
 
 // loadPlan returns the plan for a file. If there is none, it tells the user why, and returns null.
 async function loadPlan(file) {
+  ask('Checking the file…', [el('p', {}, 'Nothing is written in this step.')]); // the next dialog replaces this one
   try {
-    const plan = getJSON(`/v1/undo?${request}&dry_run=true`, {method: 'POST', body: file, signal: null});
-    return await whileWaiting('Checking the file…', plan);
+    return await getJSON(`/v1/undo?${request}&dry_run=true`, {method: 'POST', body: file, signal: null});
   } catch (error) {
     const advice = 'Decompress a compressed file first. For an encrypted backup or more options, use pontoon restore.';
     await ask(title, [warning(`Nothing was imported: ${error.message}.`), el('p', {}, advice)]);

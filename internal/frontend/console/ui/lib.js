@@ -143,7 +143,7 @@ export const currentMember = {
   respondedAtMs: Date.now(),
   isStale: false, // its data may be outdated
   unavailableReason: '', // why it rejected the latest watch with status 503; empty if it did not
-  watchHeardAtMs: null, // when the watch last showed that it works; 0 if it has failed, and null if there is none
+  watchState: 'none', // 'none', 'working' or 'broken'
   isOtherCluster: false, // it now belongs to another cluster than the data on the page
 };
 

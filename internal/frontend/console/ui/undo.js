@@ -296,16 +296,11 @@ export function showResult(result, text = describeResult(result), reverseLabel =
 }
 
 // applyPlan applies a plan, however long that takes. options has the headers or the body of the request.
-export function applyPlan(request, options) {
-  return whileWaiting('Applying the plan…', getJSON(`/v1/undo?${request}`, {method: 'POST', signal: null, ...options}));
-}
-
-// whileWaiting shows a dialog until a response has arrived, and returns that response.
-export async function whileWaiting(title, response) {
-  const note = el('p', {}, 'Keep this page open until this step has finished.');
-  const closed = ask(title, [note]);
+export async function applyPlan(request, options) {
+  const note = el('p', {}, 'Keep this page open until the plan has been applied.');
+  const closed = ask('Applying the plan…', [note]);
   try {
-    return await response;
+    return await getJSON(`/v1/undo?${request}`, {method: 'POST', signal: null, ...options});
   } finally {
     if (note.isConnected) $('ask').close();
     await closed;
