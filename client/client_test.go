@@ -124,3 +124,12 @@ func TestUpdate(t *testing.T) {
 		}
 	})
 }
+
+// A blank token must not count as no token, which would select the root token of the secret.
+func TestMalformedTokens(t *testing.T) {
+	for _, token := range []string{"\n", "ptn_a\nb"} {
+		if _, err := New(Options{Token: token}); err == nil || strings.Contains(err.Error(), "ptn_") {
+			t.Errorf("New with the token %q returned %v, want an error without the token", token, err)
+		}
+	}
+}

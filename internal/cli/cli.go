@@ -18,6 +18,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -107,9 +108,17 @@ func Main(ctx context.Context, version string, command []string, stdout, stderr 
 	e := &exitError{2, fmt.Sprintf("%v (try %s --help)", err, c.CommandPath())}
 	errors.As(err, &e)
 	if e.text != "" {
-		fmt.Fprintln(stderr, "pontoon:", strings.ReplaceAll(e.text, "\n", "; "))
+		fmt.Fprintln(stderr, "pontoon:", messageLine(e.text))
 	}
 	return e.code
+}
+
+// tokenSecret matches a token. Its first group is the part that is not secret.
+var tokenSecret = regexp.MustCompile(`(ptn_\S+?_)[0-9a-f]{32,}`)
+
+// messageLine returns an error or a warning as one line. It hides tokens, which may have been passed in the wrong place.
+func messageLine(text string) string {
+	return tokenSecret.ReplaceAllString(strings.ReplaceAll(text, "\n", "; "), "${1}...")
 }
 
 // doubleDashes returns args with two dashes before each long flag. Like the server, commands accept one dash too.

@@ -296,7 +296,7 @@ func (c *call) print(v any, text string) error {
 
 // warn prints one line to standard error.
 func (c *call) warn(format string, args ...any) {
-	c.PrintErrln("pontoon:", strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", "; "))
+	c.PrintErrln("pontoon:", messageLine(fmt.Sprintf(format, args...)))
 }
 
 // printTable is like print, for text whose first line is a header. Only a terminal gets the header.

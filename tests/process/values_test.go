@@ -84,14 +84,17 @@ func TestCommandsKeepValues(t *testing.T) {
 	}
 	backup := run(0, "", "backup", "-").Stdout()
 	run(0, "", "del", "--prefix", "app/")
+	run(0, "", "put", "app/lock", "--ttl", "1h")
 	for range 2 { // the second run has nothing to do
-		run(0, backup, "restore", "-", "--prefix", "app/", "--overwrite", "--yes")
+		run(0, backup, "restore", "-", "--prefix", "app/", "--overwrite", "--delete", "--yes")
 	}
 	run(4, backup, "restore", "-", "--prefix", "typo/", "--overwrite", "--yes")
 	for _, v := range harness.AwkwardValues {
 		member.WantValue("app/", v)
 		v.Check(t, "get", run(0, "", "get", "app/"+v.Name).Stdout())
 	}
+	run(0, "other", "put", "app/empty", "--ttl", "1h")
+	run(4, backup, "restore", "-", "--prefix", "app/", "--overwrite", "--yes") // it must skip a key that differs
 	run(1, "\x1f\x8b\x08", "verify", "-").WantLog("decompress it with gunzip")
 }
 
