@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -52,7 +53,7 @@ func TestSTM(t *testing.T) {
 		leader, _ := c.roles()
 		run := c.benchmark([]*member{leader},
 			"stm --isolation=ss --keys=100000 --keys-per-txn=4 --total=10000 --clients=1000 --conns=100")
-		c.report("serializable STM transactions per second, 1,000 clients", run.perSecond(), "")
+		c.report("serializable STM transactions per second, mostly new keys", run.perSecond(), "")
 	})
 }
 
@@ -173,6 +174,10 @@ func TestSmallStore(t *testing.T) {
 		writeSlowly(30)
 		peakMemory := c.trackMemory(m)
 		writeSlowly(10)
+		if c.store == pontoon {
+			web := harness.Process{T: c.T, URL: "http://" + m.web}
+			web.Want(http.StatusGone, http.MethodGet, "/v1/kv?revision=2", "") // only a full history drops changes
+		}
 		c.report("300 keys, full history: memory without the page cache", peakMemory(), "MiB")
 	})
 }
