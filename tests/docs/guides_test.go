@@ -180,11 +180,13 @@ func TestSwapGuide(t *testing.T) {
 	s.runOn(1, "etcdctl put before 1")
 
 	s.runOn(1, fmt.Sprintf(`sudo() { shift 2; "$@"; }; systemctl() { [ $1 != show ] || echo %d; }`, s.Procs[1].PID()))
-	s.runOn(1, s.section(page, "Do a dry run")[0])
-	s.Kill(1) // Stop would fail, because etcd does not exit with code 0
+	s.runOn(1, strings.Replace(s.section(page, "Do a dry run")[0], "# → …", "# → …member/snap/db…", 1)) // the warning
+	s.Kill(1)                                                                                           // Stop would fail, because etcd does not exit with code 0
 	s.swap(1)
 	s.WaitReady(1)
 	s.runOn(1, "etcdctl put after 2")
+	s.awaitBackup(1, "before")
+	s.runOn(1, s.block("ls /var/backups/pontoon-etcd"))
 
 	s.runOn(1, s.section(page, "Go back to etcd")[0])
 	steps := s.section(page, "Export Pontoon's data")
@@ -202,7 +204,7 @@ func (s *machines) installEtcd(id int, cluster string) {
 	s.T.Helper()
 	s.do(fmt.Sprintf("scp pontoon root@10.0.0.%d:", id))
 	harness.WriteFile(s.T, s.path(id, "etc/default"), "etcd", fmt.Sprintf(`ETCD_NAME=etcd%d
-ETCD_DATA_DIR=/var/lib/etcd
+ETCD_DATA_DIR=/var/lib/etcd/default
 ETCD_LISTEN_CLIENT_URLS=http://10.0.0.%[1]d:2379
 ETCD_ADVERTISE_CLIENT_URLS=http://10.0.0.%[1]d:2379
 ETCD_LISTEN_PEER_URLS=http://10.0.0.%[1]d:2380
@@ -227,5 +229,6 @@ func (s *machines) bootEtcd(id int) {
 		args = strings.Fields(harness.Submatches(`(?m)^ExecStart=(.+)$`, string(dropIn))[0])
 	}
 	env := strings.Fields(s.localPaths(id, harness.ReadFile(s.T, s.path(id, "etc/default/etcd"))))
+	env = append(env, harness.Submatches(`(?m)^Environment=(.+)$`, string(dropIn))...)
 	s.Run(id, harness.Command("/", env, args[0], args[1:]...)).URL = fmt.Sprintf("http://10.0.0.%d:2379", id)
 }

@@ -251,6 +251,7 @@ func (s *machines) install(ids ...int) {
 	s.T.Helper()
 	for _, id := range ids {
 		s.do(strings.Replace(s.block("scp pontoon"), "10.0.0.1 10.0.0.2 10.0.0.3", fmt.Sprint("10.0.0.", id), 1))
+		s.runOn(id, s.block("useradd"))
 		s.runOn(id, strings.Replace(s.block("id=1 "), "id=1 ", fmt.Sprintf("id=%d ", id), 1))
 	}
 }
@@ -314,7 +315,7 @@ func (s *machines) resetDisk(id int) {
 func (s *machines) awaitBackup(id int, text string) {
 	s.T.Helper()
 	poll.Within(s.T, 2*time.Minute+poll.Timeout, "a backup", func() bool {
-		files, err := filepath.Glob(s.path(id, "var/backups/pontoon/*.ndjson"))
+		files, err := filepath.Glob(s.path(id, "var/backups/pontoon*/*.ndjson"))
 		harness.Must(s.T, err)
 		return slices.ContainsFunc(files, func(f string) bool { return strings.Contains(harness.ReadFile(s.T, f), text) })
 	})
@@ -325,10 +326,11 @@ func (s *machines) path(id int, file string) string {
 	return filepath.Join(s.Dir, fmt.Sprintf("10.0.0.%d", id), file)
 }
 
-// localPaths replaces absolute paths in a text with those of a machine's files, and removes the user pontoon.
+// localPaths replaces absolute paths in a text with those of a machine's files. It removes the users and the
+// package commands, which belong to the host.
 func (s *machines) localPaths(id int, text string) string {
 	text = regexp.MustCompile(`(^|[\s=])(/(?:usr|etc|var)/)`).ReplaceAllString(text, "${1}"+s.path(id, "")+"${2}")
-	return strings.ReplaceAll(text, " -o pontoon ", " ")
+	return strings.NewReplacer(" -o pontoon ", " ", " -o etcd ", " ", "apt-mark ", ": ").Replace(text)
 }
 
 // shell starts a shell on a machine.
