@@ -50,7 +50,9 @@ if grep -E 'start|enable' /systemctl.log; then exit 1; fi
 
 echo PONTOON_ID=2 >> /etc/pontoon/env
 echo data > /var/lib/pontoon/file
-touch /active /etc/pontoon/cluster.secret
+touch /active
+install -o pontoon -m 0400 /dev/null /etc/pontoon/cluster.secret
+setpriv --reuid pontoon --regid pontoon --clear-groups cat /etc/pontoon/cluster.secret
 apt-get install -qq -y --reinstall /packages/*.deb
 if grep -E 'stop|start' /systemctl.log; then exit 1; fi
 grep PONTOON_ID=2 /etc/pontoon/env
@@ -100,6 +102,7 @@ func TestPackage(t *testing.T) {
 	list := harness.RunTool(t, "dpkg-deb", "-c", debs[0])
 	for _, file := range []string{
 		"-rwxr-xr-x root/root /usr/bin/pontoon",
+		"-rw------- root/root /etc/pontoon/env",
 		"-rw-r--r-- root/root /usr/lib/systemd/system/pontoon.service",
 		"-rw-r--r-- root/root /usr/share/man/man1/pontoon.1.gz",
 		"-rw-r--r-- root/root /usr/share/man/man1/pontoon-token-create.1.gz",
