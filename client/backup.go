@@ -41,7 +41,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end a
 		return nil
 	}
 	err = c.send(ctx, &r)
-	// The client may lack the right to manage tokens.
+	// The client may lack permission to manage tokens.
 	if e, is := errors.AsType[*Error](err); is && e.Status >= http.StatusBadRequest && e.Status <= http.StatusForbidden {
 		r.query = o.query().Encode()
 		err = c.send(ctx, &r)

@@ -125,7 +125,7 @@ func TestUpdate(t *testing.T) {
 	})
 }
 
-// A blank token must not count as no token, which would select the root token of the secret.
+// A blank token must not count as no token, which would select the root token derived from the secret.
 func TestMalformedTokens(t *testing.T) {
 	for _, token := range []string{"\n", "ptn_a\nb"} {
 		if _, err := New(Options{Token: token}); err == nil || strings.Contains(err.Error(), "ptn_") {

@@ -116,7 +116,8 @@ func Main(ctx context.Context, version string, command []string, stdout, stderr 
 // tokenSecret matches a token. Its first group is the part that is not secret.
 var tokenSecret = regexp.MustCompile(`(ptn_\S+?_)[0-9a-f]{32,}`)
 
-// messageLine returns an error or a warning as one line. It hides tokens, which may have been passed in the wrong place.
+// messageLine returns an error or a warning as one line. It hides tokens, which may have been passed in the wrong
+// place.
 func messageLine(text string) string {
 	return tokenSecret.ReplaceAllString(strings.ReplaceAll(text, "\n", "; "), "${1}...")
 }

@@ -29,8 +29,8 @@ func (b *tab) chooseLast() {
 	b.waitFor(`(menu => menu && (menu.selectedIndex = menu.length - 1))(document.querySelector('#ask[open] select'))`)
 }
 
-// Pasting a value, saving it again and restoring it as a version all keep its bytes. The console declines to edit a value
-// that a text field would change.
+// Pasting a value, saving it again and restoring it as a version all keep its bytes. The console declines to edit a
+// value that a text field would change.
 func TestConsoleKeepsValues(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
@@ -72,7 +72,7 @@ func TestConsoleKeepsValues(t *testing.T) {
 	}
 }
 
-// failWrites makes each write fail as window.failure says: with that outcome, or without a response.
+// failWrites makes each write fail as specified by window.failure: with that outcome, or without a response.
 const failWrites = `{
 	const realFetch = fetch;
 	window.fetch = async (url, options) => {

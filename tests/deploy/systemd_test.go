@@ -155,7 +155,8 @@ func TestSystemdUnit(t *testing.T) {
 	}
 }
 
-// Without a majority, the machine finishes booting, and the unit keeps waiting. The same holds with the drop-in for a swap.
+// Without a majority, the machine finishes booting, and the unit keeps waiting. The same holds with the drop-in for a
+// swap.
 func TestSystemdBootsWithoutMajority(t *testing.T) {
 	t.Parallel()
 	const etcdUnit = "[Service]\nType=notify\nUser=pontoon\nEnvironmentFile=/etc/pontoon/env\nExecStart=/bin/false\n"

@@ -24,7 +24,7 @@ func startWithClient(t *testing.T) (*harness.Process, *client.Client) {
 	return member, c
 }
 
-// keyStates are the things that can have happened to a key since a program has read it.
+// keyStates are the things that may have happened to a key since a program read it.
 var keyStates = []string{"missing", "unchanged", "changed"}
 
 // prepareKey creates a new key, and returns its entry from before it was brought into one of the keyStates.

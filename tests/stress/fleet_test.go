@@ -186,7 +186,8 @@ func (f *fleet) probe(ctx context.Context) {
 	f.t.Logf("the burst took %v, and the slowest probe %.2f s", time.Since(began), slowest)
 }
 
-// Clients that keep reading lose neither their watches nor a change, even beside frozen clients and across a restart.
+// Clients that keep reading lose neither their watches nor any changes, even alongside frozen clients and across a
+// restart.
 func TestFleetKeepsItsWatches(t *testing.T) {
 	f := startFleet(t)
 	f.addReaders(1000, 1)

@@ -32,7 +32,7 @@ func (c *Conn) CloseIfStuck(held *fairshare.Budget) (stop func()) {
 			}
 			if steps >= StuckSteps && held.HasWaiters() {
 				c.refusals.Add(held.Name)
-				_ = c.Close() // the client does not read
+				_ = c.Close() // the client is not reading
 				return
 			}
 		}

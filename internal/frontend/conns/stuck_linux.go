@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// acknowledgedBytes returns how many bytes the other side of a TCP connection has acknowledged, or zero if that is unknown.
+// acknowledgedBytes returns how many bytes the other side of a TCP connection has acknowledged, or zero if that is
+// unknown.
 func acknowledgedBytes(c net.Conn) (n int64) {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {

@@ -217,7 +217,7 @@ type recordingConn struct {
 
 func (c *recordingConn) Write(p []byte) (int, error) { return c.written.Write(p) }
 
-// A GOAWAY may interrupt neither a frame, nor a header that consists of several frames.
+// A GOAWAY must not interrupt a frame, or a header that consists of several frames.
 func TestGoAwayWaitsForEndOfFrame(t *testing.T) {
 	s := serve(t).server
 	data := rawhttp.HTTP2Frame(conns.FrameData, 0, 1, "data")

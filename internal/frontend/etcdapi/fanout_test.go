@@ -49,7 +49,8 @@ func (n *testNode) jsonWatch(t *testing.T, key string) *bufio.Reader {
 	return lines
 }
 
-// Accepted watches and observers wait for memory, however many calls are waiting, and even if an event exceeds the budget.
+// Accepted watches and observers wait for memory, however many calls are waiting, and even if an event exceeds the
+// budget.
 func TestWatchesWaitForMemory(t *testing.T) {
 	n := newTestNode()
 	n.startAs(t, n, func(l *frontend.Limits) { l.Memory.Responses.Limit = smallResponse })

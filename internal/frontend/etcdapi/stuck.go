@@ -82,7 +82,7 @@ func (s *Server) closeStuck(limit errs.Limit, nextSearch *atomic.Int64, selected
 		return false
 	}
 	s.limits.Refusals.Add(limit)
-	_ = worst.Close() // the client does not read
+	_ = worst.Close() // the client is not reading
 	return true
 }
 

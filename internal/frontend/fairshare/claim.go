@@ -101,7 +101,7 @@ func (b *Budget) overdraw(ctx context.Context, principal string, n int64) error 
 	})
 }
 
-// inTurn joins a queue, and calls reserve when it is first. It returns errs.Overloaded if ctx ends before that.
+// inTurn joins a queue, and calls reserve on reaching the front. It returns errs.Overloaded if ctx ends before that.
 func (b *Budget) inTurn(ctx context.Context, key queueKey, reserve func() error) error {
 	turn := b.queues.join(key)
 	defer b.queues.leave(key)
@@ -134,7 +134,7 @@ func (c *Claim) Release() {
 // claimQueues serves waiting claims in arrival order. Only the first claim in a queue tries to reserve
 // memory, so a release does not wake thousands of goroutines.
 type claimQueues struct {
-	length atomic.Int64 // of all queues together
+	length atomic.Int64 // the total length of all queues
 	mu     struct {
 		sync.Mutex
 		byKey map[queueKey]*claimQueue // no queue is empty

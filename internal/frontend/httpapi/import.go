@@ -359,8 +359,8 @@ func (im *importer) stopped(line int64, err error) error {
 	return response
 }
 
-// hasChangedStore reports whether a part of the import has been applied. A restore discards the history before it writes
-// its first key.
+// hasChangedStore reports whether a part of the import has been applied. A restore discards the history before it
+// writes its first key.
 func (im *importer) hasChangedStore() bool { return im.done.Put+im.done.Deleted > 0 || im.floor != 0 }
 
 func entrySize(e *backupfile.Line) int { return len(e.Key) + len(e.Value) }

@@ -220,7 +220,8 @@ func TestAbortedHistoryIsLogged(t *testing.T) {
 	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/v1/kv/k?history=1000", nil))
 }
 
-// A watch that replays large values waits for memory beyond the request timeout, and gives it up if its client is frozen.
+// A watch that replays large values waits for memory beyond the request timeout, and gives it up if its client is
+// frozen.
 func TestReplayWaitsForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := testLimits()
@@ -249,7 +250,7 @@ func TestReplayWaitsForMemory(t *testing.T) {
 		began = time.Now()
 		err := budget.Reserve(t.Context(), "", budget.Limit)
 		if waited := time.Since(began); err != nil || waited.Round(time.Second) != time.Second {
-			t.Errorf("beside a frozen watch, a reservation returned %v after %v, want success after 1s", err, waited)
+			t.Errorf("alongside a frozen watch, a reservation returned %v after %v, want success after 1s", err, waited)
 		}
 	})
 }

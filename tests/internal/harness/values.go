@@ -6,13 +6,13 @@ import (
 	"testing"
 )
 
-// Value is a value that clients tend to change.
+// Value is a value that clients tend to alter by accident.
 type Value struct {
 	Name  string // valid as a key and as a file name
 	Bytes string
 }
 
-// AwkwardValues must come back unchanged through every way into the store.
+// AwkwardValues must come back unchanged, no matter how they were written to the store.
 var AwkwardValues = []Value{
 	{"empty", ""},
 	{"non-ascii", "\ufeff£10 in Zürich 🚣\u2028\ufffd"},
@@ -27,7 +27,7 @@ var AwkwardValues = []Value{
 	{"large", strings.Repeat(strings.Repeat("0123456789", 102)+"€\n", 1024)}, // 1 MiB, the default limit
 }
 
-// FitsArgument reports whether the operating system can pass the value as an argument of a program.
+// FitsArgument reports whether the operating system can pass the value as an argument to a program.
 func (v Value) FitsArgument() bool {
 	return len(v.Bytes) < 128<<10 && !strings.Contains(v.Bytes, "\x00")
 }

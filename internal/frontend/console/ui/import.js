@@ -56,9 +56,9 @@ async function confirmPlan(plan) {
   return false;
 }
 
-// refusalOf returns why the console does not apply a plan, or '' if it does.
+// refusalOf returns the reason that the console refuses to apply a plan, or '' if there is none.
 function refusalOf(plan) {
   if (plan.delete.count) return 'This file deletes keys, which an import never does. Use pontoon restore.';
   if (plan.not_atomic) return 'This plan is too large for one transaction. Use pontoon restore.';
-  return changesKeys(plan) ? '' : 'Nothing to import: this file would change no key.';
+  return changesKeys(plan) ? '' : 'Nothing to import: this file would not change any keys.';
 }

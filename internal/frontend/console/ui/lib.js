@@ -144,7 +144,7 @@ export const currentMember = {
   isStale: false, // its data may be outdated
   unavailableReason: '', // why it rejected the latest watch with status 503; empty if it did not
   watchState: 'none', // 'none', 'working' or 'broken'
-  isOtherCluster: false, // it now belongs to another cluster than the data on the page
+  isOtherCluster: false, // it now belongs to a different cluster than the data on the page
 };
 
 export const secondsSinceResponse = () => (Date.now() - currentMember.respondedAtMs) / 1000;
@@ -160,7 +160,7 @@ function throwNoResponse(options) {
   throw requestError(options, 'the member is not responding', {silent: true});
 }
 
-// isOutcomeUnknown reports whether a write that has failed may have taken effect anyway.
+// isOutcomeUnknown reports whether a failed write may have taken effect anyway.
 export const isOutcomeUnknown = error => error.outcome !== 'not_applied' && error.outcome !== 'applied';
 
 // sendRequest sends a request, and returns a successful response. Otherwise it throws an error that has either the
