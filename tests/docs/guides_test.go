@@ -179,7 +179,7 @@ func TestSwapGuide(t *testing.T) {
 	s.runOn(1, "systemctl start etcd\nexport ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 ETCDCTL_COMMAND_TIMEOUT=1m")
 	s.runOn(1, "etcdctl put before 1")
 
-	s.runOn(1, fmt.Sprintf(`sudo() { shift 2; "$@"; }; systemctl() { [ $1 != show ] || echo %d; }`, s.Procs[1].PID()))
+	s.runOn(1, fmt.Sprintf(`runuser() { shift 3; "$@"; }; systemctl() { [ $1 != show ] || echo %d; }`, s.Procs[1].PID()))
 	s.runOn(1, strings.Replace(s.section(page, "Do a dry run")[0], "# → …", "# → …member/snap/db…", 1)) // the warning
 	s.Kill(1)                                                                                           // Stop would fail, because etcd does not exit with code 0
 	s.swap(1)
