@@ -103,7 +103,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 
 	pause := minRetryDelay
 	r.uncertain = false
-	var lastReply *Error // the latest error response, which is more useful than a later timeout
+	var lastReply *Error // the latest error response or untrusted certificate, which is more useful than a later timeout
 	for attempts := 1; ; attempts++ {
 		r.endpoint = c.current.Load()
 		r.sentAt = time.Now()
@@ -138,7 +138,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		if e != nil && r.uncertain && !r.isDefinitive(e.Code) {
 			e.Outcome = api.OutcomeUnknown
 		}
-		if e != nil && e.Status != 0 {
+		if e != nil && (e.Status != 0 || e.Hint == untrustedHint) {
 			lastReply = e
 		}
 		if stopErr != nil && lastReply != nil && lastReply != e {
@@ -283,6 +283,8 @@ func (c *Client) findAvailableMember(ctx context.Context) error {
 	return nil // any other error, such as a missing right, does not apply to the next request
 }
 
+const untrustedHint = "check that the secret file, or the CA certificate, is the same as that of the members"
+
 // noResponseError describes a failed connection. If ctx has ended, its cause is the reason.
 func noResponseError(ctx context.Context, endpoint string, broken connectionError) *Error {
 	err := broken.error
@@ -303,7 +305,7 @@ func noResponseError(ctx context.Context, endpoint string, broken connectionErro
 		e.Hint = "the member does not use TLS: remove the TLS options, such as the secret file, " +
 			"or check the member's configuration"
 	} else if isTrustError(broken) {
-		e.Hint = "check that the secret file, or the CA certificate, is the same as that of the members"
+		e.Hint = untrustedHint
 	}
 	return e
 }

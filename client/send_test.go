@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net/http"
@@ -231,4 +232,17 @@ func TestDeleteInFullCluster(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The last attempt may have only a moment left. Its timeout must not hide why the earlier attempts failed.
+func TestTimeoutKeepsCertificateError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		untrusted := func(*http.Request) (*http.Response, error) {
+			return nil, &tls.CertificateVerificationError{Err: errors.New("unknown authority")}
+		}
+		c, _ := newFake(t, then(untrusted, frozen))
+		if _, err := c.Get(t.Context(), "k", nil); err == nil || !strings.Contains(err.Error(), "unknown authority") {
+			t.Errorf("Get returned %v, want the certificate error", err)
+		}
+	})
 }
