@@ -174,7 +174,7 @@ func (h *clientHistory) value() []byte {
 
 // paddedValue is like value, but often has one of two long prefixes. So the history gets both differences and rewrites.
 func (h *clientHistory) paddedValue() []byte {
-	padding := strings.Repeat(engine.Pick(h.rand, []string{"", "", "x", "y"}), 300)
+	padding := strings.Repeat([]string{"", "", "x", "y"}[h.values%4], 300)
 	return append([]byte(padding), h.value()...)
 }
 
