@@ -48,6 +48,7 @@ func TestCleanup(t *testing.T) {
 	t.Parallel()
 	if ending := os.Getenv("ENDING"); ending != "" {
 		m := Start(t, WithBinary(os.Getenv("SERVER"))).Members[0]
+		poll.Until(t, "the member to write its log", func() bool { return strings.Contains(m.Stderr(), "serves clients") })
 		m.Signal(syscall.SIGSTOP)
 		fmt.Println(m.URL)
 		if ending == "killed" {
