@@ -31,8 +31,9 @@ func (b *tab) chooseLast() {
 
 // Pasting a value, saving it again and restoring it as a version all keep its bytes. The console declines to edit a
 // value that a text field would change.
+//
+// This test is not parallel, because laying out the large value keeps a CPU busy.
 func TestConsoleKeepsValues(t *testing.T) {
-	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
 	b := newTab(t, 1280, 800)
 	b.open(member.URL)
