@@ -180,8 +180,8 @@ func TestSwapGuide(t *testing.T) {
 	s.runOn(1, "etcdctl put before 1")
 
 	s.runOn(1, fmt.Sprintf(`runuser() { shift 3; "$@"; }; systemctl() { [ $1 != show ] || echo %d; }`, s.Procs[1].PID()))
-	s.runOn(1, strings.Replace(s.section(page, "Do a dry run")[0], "# → …", "# → …member/snap/db…", 1)) // the warning
-	s.Kill(1)                                                                                           // Stop would fail, because etcd does not exit with code 0
+	s.runOn(1, strings.Replace(s.section(page, "Do a dry run")[0], "member.…", "member.…member/snap/db…", 1))
+	s.Kill(1) // Stop would fail, because etcd does not exit with code 0
 	s.swap(1)
 	s.WaitReady(1)
 	s.runOn(1, "etcdctl put after 2")
