@@ -206,7 +206,7 @@ func TestLargeStore(t *testing.T) {
 		c.report("128 MiB of data: CPU time for a restart", cpuSeconds(m), "s")
 
 		before = cpuSeconds(m)
-		c.report("128 MiB of data: time to add a member", c.addVoter().Seconds(), "s")
+		c.report("128 MiB of data: time to add and promote a learner", c.addVoter().Seconds(), "s")
 		c.report("128 MiB of data: CPU time to add a member", cpuSeconds(c.members...)-before, "s")
 	})
 }
@@ -223,8 +223,8 @@ func (m *member) listAll() {
 	}
 }
 
-// addVoter adds a learner, and returns the time from its start until it is promoted and serves reads. Adding a voter
-// directly would cost a single etcd member its quorum, and the new one would wait for a timeout.
+// addVoter adds a learner, and returns the time from its start until it is promoted. The time until it serves reads
+// would be unfair to etcd, whose new member first waits for a request to time out.
 func (c *cluster) addVoter() time.Duration {
 	client := c.members[0].client
 	added := c.newMember()
@@ -237,8 +237,9 @@ func (c *cluster) addVoter() time.Duration {
 		_, err := client.MemberPromote(c.Context(), response.Member.ID)
 		return err == nil
 	})
+	elapsed := time.Since(start)
 	added.waitReady()
-	return time.Since(start)
+	return elapsed
 }
 
 // put writes a key, and returns the new revision.
