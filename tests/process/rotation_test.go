@@ -59,8 +59,10 @@ func TestToTLSAndBack(t *testing.T) {
 
 // All members can change to a new secret in three steps, without a restart, and no write fails. This holds for clients
 // that trust both secrets and have their own token, and for clients that use the secret file.
+//
+// The test is not parallel. Members reconnect at each step, and one that lacks the CPU time to do so quickly becomes
+// unavailable, which fails its pending writes.
 func TestSecretRotation(t *testing.T) {
-	t.Parallel()
 	s := harness.NewCluster(t, 3)
 	file := s.NewSecret()
 	before, after := harness.ReadFile(t, file), s.Output("secret")
