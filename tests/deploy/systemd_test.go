@@ -37,7 +37,6 @@ func newHost(t *testing.T, unit string, settings ...string) *host {
 	}
 	harness.Need(t, "/usr/lib/systemd/systemd", "findmnt", "ip", "nsenter", "setpriv", "unshare")
 	h := &host{t: t, root: t.TempDir()}
-	harness.Must(t, os.Chmod(h.root, 0o755))
 	h.write("opt/pontoon", harness.ReadFile(t, pontoontest.Binary(t)), 0o755)
 	h.write("etc/passwd", fmt.Sprintf("root:x:0:0::/:/bin/sh\npontoon:x:%d:%[1]d::/:/bin/false\n", memberUID), 0o644)
 	h.write("etc/group", fmt.Sprintf("root:x:0:\npontoon:x:%d:\n", memberUID), 0o644)
@@ -58,6 +57,7 @@ func (h *host) write(name, text string, mode os.FileMode) {
 	path := filepath.Join(h.root, name)
 	harness.Must(h.t, os.MkdirAll(filepath.Dir(path), 0o755))
 	harness.Must(h.t, os.WriteFile(path, []byte(text), mode))
+	harness.Must(h.t, os.Chmod(path, mode)) // regardless of the umask
 }
 
 func (h *host) log() string { return harness.ReadFile(h.t, filepath.Join(h.root, "member.log")) }
@@ -95,7 +95,12 @@ func (h *host) boot() {
 	script, err := filepath.Abs("testdata/boot.sh")
 	harness.Must(t, err)
 	cmd := harness.Command(h.root, nil, "unshare", "--cgroup", "--mount", "--uts", "--ipc", "--net", "bash", script)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, UseCgroupFD: true, CgroupFD: int(group.Fd())}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:  syscall.CLONE_NEWPID,
+		UseCgroupFD: true,
+		CgroupFD:    int(group.Fd()),
+		Pdeathsig:   syscall.SIGKILL,
+	}
 	h.systemd = harness.Run(t, cmd)
 	t.Cleanup(func() {
 		h.systemd.Kill()
@@ -148,7 +153,7 @@ func TestSystemdUnit(t *testing.T) {
 	h.await("grep crimson /mnt/backups/*.ndjson")
 	h.await("grep color /mnt/audit.log")
 
-	h.want("systemctl show --value -p After member", "network-online.target", "sysinit.target", "-.mount")
+	h.want("systemctl show --value -p After member", "network-online.target", "sysinit.target", "var-lib-pontoon.mount")
 	h.want("systemctl start shutdown.target; systemctl show --value -p ActiveState,Result member", "inactive", "success")
 	if stops := strings.Count(h.log(), "stopped by a signal"); stops != 2 {
 		t.Errorf("the member has logged %d clean stops, want 2", stops)

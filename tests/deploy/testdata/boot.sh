@@ -7,7 +7,8 @@ ip link set lo up
 mount --bind . .
 cd "$PWD"
 
-mkdir -p usr proc sys dev run tmp old mnt var/{tmp,lib,log}
+mkdir -p usr proc sys dev run tmp old mnt var/{tmp,lib/pontoon,log}
+find . -type d -exec chmod 755 {} + # regardless of the umask
 for dir in bin sbin lib lib64; do ln -s "usr/$dir" "$dir"; done
 mount --bind -o ro /usr usr
 mount -t proc proc proc
@@ -18,6 +19,7 @@ mount -t tmpfs -o mode=755 tmpfs run
 mount -t tmpfs -o mode=755 tmpfs dev
 cp -a /dev/{null,zero,full,random,urandom,tty} dev
 ln -s pts/ptmx dev/ptmx
+mount -t tmpfs -o mode=755 tmpfs var/lib/pontoon # the data disk
 mount -t tmpfs -o mode=700,uid=900 tmpfs mnt # a second disk
 
 pivot_root . old
