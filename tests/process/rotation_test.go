@@ -60,8 +60,8 @@ func TestToTLSAndBack(t *testing.T) {
 // All members can change to a new secret in three steps, without a restart, and no write fails. This holds for clients
 // that trust both secrets and have their own token, and for clients that use the secret file.
 //
-// The test is not parallel. Members reconnect at each step, and one that lacks the CPU time to do so quickly becomes
-// unavailable, which fails its pending writes.
+// The test does not run in parallel, because members must reconnect quickly at each step. A member that is starved of
+// CPU time becomes unavailable, and its pending writes fail.
 func TestSecretRotation(t *testing.T) {
 	s := harness.NewCluster(t, 3)
 	file := s.NewSecret()

@@ -223,8 +223,8 @@ func (m *member) listAll() {
 	}
 }
 
-// addVoter adds a learner, and returns the time from its start until it is promoted. The time until it serves reads
-// would be unfair to etcd, whose new member first waits for a request to time out.
+// addVoter adds a learner, and returns the time from its start to its promotion. Measuring until the member serves
+// reads would be unfair to etcd, whose new member first waits for a request to time out.
 func (c *cluster) addVoter() time.Duration {
 	client := c.members[0].client
 	added := c.newMember()
