@@ -91,9 +91,9 @@ func TestUndoFromBodyChecksRights(t *testing.T) {
 		{call: call + "a/", headers: asApp, body: backup, status: 200, text: `~"put":1,`},
 		{call: "GET /b/2", headers: asRoot, status: 404},
 
-		// Without etcd's API, this client cannot have written such a value.
-		{call: call + "a/", headers: asApp, body: large, status: 413, code: api.CodeTooLarge},
-		{call: call + "a/", headers: asRoot, body: large, status: 200, text: `~"put":1,`},
+		// Without etcd's API, this client cannot have written such a value. The reference backend is slow with it.
+		{call: call + "a/&timeout=1m", headers: asApp, body: large, status: 413, code: api.CodeTooLarge},
+		{call: call + "a/&timeout=1m", headers: asRoot, body: large, status: 200, text: `~"put":1,`},
 	})
 }
 
