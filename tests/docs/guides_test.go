@@ -230,6 +230,7 @@ func (s *machines) bootEtcd(id int) {
 	}
 	env := strings.Fields(s.localPaths(id, harness.ReadFile(s.T, s.path(id, "etc/default/etcd"))))
 	env = append(env, harness.Submatches(`(?m)^Environment=(.+)$`, string(dropIn))...)
-	env = append(env, `ETCD_LOG_ROTATION_CONFIG_JSON={"maxsize": 100}`) // the dry run must keep spaces in a value
+	// The dry run must accept spaces, quotes and backslashes in a value.
+	env = append(env, `ETCD_LOG_ROTATION_CONFIG_JSON={"maxsize": 100, "note": "it's C:\\"}`)
 	s.Run(id, harness.Command("/", env, args[0], args[1:]...)).URL = fmt.Sprintf("http://10.0.0.%d:2379", id)
 }
