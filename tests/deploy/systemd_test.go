@@ -60,6 +60,14 @@ func (h *host) write(name, text string, mode os.FileMode) {
 	harness.Must(h.t, os.Chmod(path, mode)) // regardless of the umask
 }
 
+// addBackupDisk adds the drop-in from docs/systemd.md, and a disk that is mounted only if another unit wants it.
+func (h *host) addBackupDisk() {
+	const mountUnit = "[Mount]\nWhat=tmpfs\nType=tmpfs\nWhere=/mnt/backups\nOptions=mode=700,uid=%d\n"
+	h.write(unitDir+"mnt-backups.mount", fmt.Sprintf(mountUnit, memberUID), 0o644)
+	dropIn := harness.Submatches("(?s)```ini\n(.*?)```", harness.ReadFile(h.t, "../../docs/systemd.md"))[0]
+	h.write(unitDir+"member.service.d/override.conf", dropIn, 0o644)
+}
+
 func (h *host) log() string { return harness.ReadFile(h.t, filepath.Join(h.root, "member.log")) }
 
 // newControlGroup creates a control group below that of the test, and returns it as an open directory.
@@ -144,6 +152,7 @@ func TestSystemdUnit(t *testing.T) {
 		"PONTOON_BACKUP_DIR=/mnt/backups", "PONTOON_AUDIT_LOG=/mnt/audit.log")
 	h.write("etc/pontoon/secret", harness.RunTool(t, pontoontest.Binary(t), "secret"), 0o400)
 	harness.Must(t, os.Chown(filepath.Join(h.root, "etc/pontoon/secret"), memberUID, memberUID))
+	h.addBackupDisk()
 	h.boot()
 
 	const pontoon = "/opt/pontoon --secret-file /etc/pontoon/secret --timeout 1m "
@@ -153,7 +162,9 @@ func TestSystemdUnit(t *testing.T) {
 	h.await("grep crimson /mnt/backups/*.ndjson")
 	h.await("grep color /mnt/audit.log")
 
-	h.want("systemctl show --value -p After member", "network-online.target", "sysinit.target", "var-lib-pontoon.mount")
+	h.want("findmnt /mnt/backups", "tmpfs")
+	h.want("systemctl show --value -p After member",
+		"network-online.target", "sysinit.target", "var-lib-pontoon.mount", "mnt-backups.mount")
 	h.want("systemctl start shutdown.target; systemctl show --value -p ActiveState,Result member", "inactive", "success")
 	if stops := strings.Count(h.log(), "stopped by a signal"); stops != 2 {
 		t.Errorf("the member has logged %d clean stops, want 2", stops)
