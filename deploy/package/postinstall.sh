@@ -9,7 +9,8 @@ for dir in /var/lib/pontoon /var/backups/pontoon; do
 done
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload || true
-if systemctl is-active --quiet pontoon; then
+# "systemctl is-active" would miss a member that is waiting for a majority.
+if systemctl show --property MainPID pontoon | grep -q '=[1-9]'; then
 	echo 'pontoon still runs the previous version. Restart one member at a time: systemctl restart pontoon'
 else
 	echo 'To start pontoon, set its flags in /etc/pontoon/env, then: systemctl enable --now --no-block pontoon'

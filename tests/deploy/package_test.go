@@ -39,21 +39,27 @@ rm -f /usr/bin/systemctl /var/lib/man-db/auto-update # which takes longer than t
 cat > /usr/bin/systemctl <<'END'
 #!/bin/sh
 echo "$*" >> /systemctl.log
-[ "$1" != is-active ] || [ -e /active ]
+case $1 in
+is-active) exit 3 ;; # the member is stopped, or is waiting for a majority
+show) echo "MainPID=$(cat /pid)" ;;
+esac
 END
 chmod +x /usr/bin/systemctl
 
-apt-get install -qq -y /packages/*.deb
+echo 0 > /pid
+apt-get install -qq -y /packages/*.deb > /apt.log
+grep 'To start pontoon' /apt.log
 pontoon version
 [ "$(stat -c '%U %a' /var/lib/pontoon /var/backups/pontoon | uniq)" = 'pontoon 700' ]
 if grep -E 'start|enable' /systemctl.log; then exit 1; fi
 
 echo PONTOON_ID=2 >> /etc/pontoon/env
 echo data > /var/lib/pontoon/file
-touch /active
+echo 304 > /pid
 install -o pontoon -m 0400 /dev/null /etc/pontoon/cluster.secret
 setpriv --reuid pontoon --regid pontoon --clear-groups cat /etc/pontoon/cluster.secret
-apt-get install -qq -y --reinstall /packages/*.deb
+apt-get install -qq -y --reinstall /packages/*.deb > /apt.log
+grep 'still runs the previous version' /apt.log
 if grep -E 'stop|start' /systemctl.log; then exit 1; fi
 grep PONTOON_ID=2 /etc/pontoon/env
 
