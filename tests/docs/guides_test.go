@@ -104,7 +104,7 @@ func TestOperationsGuide(t *testing.T) {
 	install, start, _ := strings.Cut(s.localPaths(254, s.section("operations", "Set up a load balancer")[0]), "\nhaproxy -f ")
 	s.do(install)
 	s.startHAProxy(s.localPaths(254, harness.ReadFile(t, strings.TrimSpace(start))))
-	s.do(`curl --retry-connrefused -H "Authorization: Bearer $(cat web.token)" http://127.0.0.1:8080/web/greeting # → …hello`)
+	s.do(`curl -H "Authorization: Bearer $(cat web.token)" http://127.0.0.1:8080/web/greeting # → …hello`)
 
 	s.runOn(3, "systemctl stop pontoon\ncp -a /var/lib/pontoon image\nsystemctl start pontoon\n")
 	s.do("pontoon put after/image 1 --endpoints 10.0.0.3:9121")
@@ -114,10 +114,12 @@ func TestOperationsGuide(t *testing.T) {
 	s.do("pontoon get after/image --endpoints 10.0.0.3:9121 # → 1")
 }
 
-// startHAProxy starts HAProxy on the operator's machine.
+// startHAProxy starts HAProxy on the operator's machine, and waits until it is listening.
 func (s *machines) startHAProxy(config string) {
 	file := harness.WriteFile(s.T, s.Dir, "haproxy.cfg", config)
-	s.Hub.Do(func() { harness.Run(s.T, harness.Command(s.Dir, nil, "haproxy", "-f", file)) })
+	var proxy *harness.Process
+	s.Hub.Do(func() { proxy = harness.Run(s.T, harness.Command(s.Dir, nil, "haproxy", "-f", file)) })
+	poll.Until(s.T, "HAProxy to listen", func() bool { return len(listeningPorts(s.T, proxy)) > 0 })
 }
 
 func TestEtcdGuide(t *testing.T) {
@@ -136,8 +138,7 @@ func TestEtcdGuide(t *testing.T) {
 	s.do(steps[1])
 	sole.Stop()
 
-	const endpoints = "export ETCDCTL_COMMAND_TIMEOUT=1m " +
-		"ETCDCTL_ENDPOINTS=http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379"
+	const endpoints = "export ETCDCTL_ENDPOINTS=http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379"
 	s.do(endpoints)
 	for id := 1; id <= 3; id++ {
 		s.installEtcd(id, "etcd1=http://10.0.0.1:2380,etcd2=http://10.0.0.2:2380,etcd3=http://10.0.0.3:2380")
@@ -176,7 +177,7 @@ func TestSwapGuide(t *testing.T) {
 	s := newMachines(t, 1)
 	s.run("go build")
 	s.installEtcd(1, "etcd1=http://10.0.0.1:2380")
-	s.runOn(1, "systemctl start etcd\nexport ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 ETCDCTL_COMMAND_TIMEOUT=1m")
+	s.runOn(1, "systemctl start etcd\nexport ETCDCTL_ENDPOINTS=http://10.0.0.1:2379")
 	s.runOn(1, "etcdctl put before 1")
 
 	s.runOn(1, fmt.Sprintf(`runuser() { shift 3; "$@"; }; systemctl() { [ $1 != show ] || echo %d; }`, s.Procs[1].PID()))

@@ -81,7 +81,7 @@ func (s *machines) migrateFromEtcd() {
 		harness.Run(s.T, harness.Command(s.Dir, nil, "etcd", "--listen-client-urls", url, "--advertise-client-urls", url))
 	})
 	certificates := regexp.MustCompile(`https://10.0.1.1:2379( --\S+ \S+){3}`)
-	s.do("etcdctl --endpoints " + url + " --dial-timeout 1m --command-timeout 1m put from/etcd snapshot")
+	s.do("etcdctl --endpoints " + url + " --dial-timeout 1m put from/etcd snapshot")
 	s.run("go build", "cat > pontoon.env", "PONTOON_INITIAL_DATA")
 	s.install(1, 2, 3)
 	s.do(certificates.ReplaceAllString(s.block("snapshot save etcd.db"), url))
@@ -339,6 +339,7 @@ func (s *machines) shell(ns harness.Netns, id int, dir string) (sh *docShell) {
 	ns.IP("addr add 10.0.0.%d/24 dev peers", id)
 	ns.Do(func() { sh = newDocShell(s.T, dir) })
 	sh.run(`set -e; useradd() { :; }; chown() { :; }; systemctl() { :; }`)
+	sh.run(`alias etcdctl='etcdctl --command-timeout 1m'`) // "etcdctl get" ignores ETCDCTL_COMMAND_TIMEOUT
 	return sh
 }
 
@@ -417,7 +418,7 @@ func (s *machines) boot(id int) {
 	s.Run(id, harness.Command("/", env, args[0], args[1:]...)).URL = fmt.Sprintf("http://10.0.0.%d:9122", id)
 }
 
-// listeningPorts returns the TCP ports on which a process listens. No other process may use its network namespace.
+// listeningPorts returns the TCP ports on which a process listens. No other process may listen in its namespace.
 func listeningPorts(t *testing.T, p *harness.Process) (ports []string) {
 	t.Helper()
 	listening := regexp.MustCompile(`(?m)^ *\d+: \w+:(\w{4}) \w+:\w{4} 0A `)
