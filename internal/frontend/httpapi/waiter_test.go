@@ -71,6 +71,7 @@ func TestLeasesSurviveBurstOfReads(t *testing.T) {
 			l := testLimits()
 			l.DefaultTimeout = poll.Timeout
 			l.MaxConns = 32
+			l.MaxInFlight = l.MaxConns // all waiting reads resume at once
 			h, b := newReferenceAPI(t, l)
 			b.do(put("k", strings.Repeat("v", 2*smallResponse)), kv.Command{Op: kv.OpGrant, TTL: time.Hour})
 			addr := serveTest(t, h)
@@ -94,6 +95,9 @@ func TestLeasesSurviveBurstOfReads(t *testing.T) {
 			waiting := budget.WaitingClaims()
 			if status := <-ended; status != http.StatusTooManyRequests || waiting != 28 {
 				t.Errorf("status %d after %d waiting reads, want 429 after 28", status, waiting)
+			}
+			if used := h.inFlight.Load(); used != 0 {
+				t.Errorf("the waiting reads hold %d slots, want 0", used)
 			}
 			if status := send("PUT", "/v1/leases/1", ""); status != http.StatusOK {
 				t.Errorf("the renewal returned %d, want 200", status)
