@@ -33,6 +33,17 @@ func (r *Refusals) Add(limit errs.Limit) {
 		return
 	}
 	r.counts.WithLabelValues(string(limit)).Inc()
+	r.warn(limit, "refusing some clients")
+}
+
+// WatchDelayed logs, as Add does, that a watch has waited for a long time. This does not count as a refusal.
+func (r *Refusals) WatchDelayed(limit errs.Limit) {
+	if r != nil {
+		r.warn(limit, "watches are waiting for memory")
+	}
+}
+
+func (r *Refusals) warn(limit errs.Limit, consequence string) {
 	// The name is part of the message, because the logger samples by message.
-	r.log.Warn("limit " + string(limit) + " reached: refusing some clients; see Handle refused clients in docs/operations.md")
+	r.log.Warn("limit " + string(limit) + " reached: " + consequence + "; see Handle refused clients in docs/operations.md")
 }

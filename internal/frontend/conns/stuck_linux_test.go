@@ -24,5 +24,5 @@ func TestDeliveredCountsAcknowledgments(t *testing.T) {
 	if _, err := c.writePiece(make([]byte, 100)); err != nil {
 		t.Fatal(err)
 	}
-	poll.Until(t, "100 bytes to be acknowledged", func() bool { return c.delivered() >= 100 })
+	poll.Until(t, "100 bytes to be acknowledged", func() bool { return c.Delivered() >= 100 })
 }

@@ -46,6 +46,7 @@ type rpcConn struct {
 	in, out conns.Frames
 	opening uint32 // the stream of the last header that gRPC has read; only the reading goroutine uses it
 
+	writing       atomic.Bool // Write is running
 	mustReconnect atomic.Bool // see askToReconnect
 	lastSent      conns.Frame // only the writing goroutine uses this field and the next
 	sentGoAway    bool
@@ -54,20 +55,33 @@ type rpcConn struct {
 		sync.Mutex
 		closed bool
 
-		calls    map[uint32]arrived // by stream
-		used     int64              // bytes of memory that the calls use
-		reserved int64              // the part of used that is reserved in budget
-		budget   share              // only the reading goroutine changes it, so that goroutine needs no lock to read it
-		unsent   map[share]int64    // bytes that are reserved for encoded responses
+		calls    map[uint32]*openCall  // by stream
+		used     int64                 // bytes of memory that the calls use
+		reserved int64                 // the part of used that is reserved in budget
+		budget   share                 // only the reading goroutine changes it, so that goroutine needs no lock to read it
+		unsent   map[outboxKey]*outbox // includes ended calls whose responses gRPC has not freed
 
-		// These fields tell whether the client is stuck. Times are values of Server.clock.
-		progressAt int64 // when the client last read something, or had nothing to read
-		workedAt   int64 // when a call last began, or a unary handler returned
-		working    int   // running unary handlers
+		// These fields tell whether the client reads the unsent responses; see observe.
+		observed bool           // the connection is in Server.sending
+		progress conns.Progress // since unsent was last empty
+		dataEnd  int64          // conns.Conn.Written after the last data frame
+		written  int64          // conns.Conn.Written at the last step of the clock
+
+		// These fields tell whether the calls are idle.
+		activeAt int64 // Server.clock when a call last began or ended, a unary handler returned, or data was sent
+		working  int   // running unary handlers
 
 		active    int    // calls that are being served, except those that need no token
 		slotOwner string // the principal whose slot in Server.active this connection uses while active is not zero
 	}
+}
+
+// openCall is a call that has not ended.
+type openCall struct {
+	arrived
+	windowUsed  int64 // bytes of data that were sent, minus the client's window updates
+	dataEnd     int64 // conns.Conn.Written after the call's last data frame
+	unreadSteps int   // since that frame; see observe
 }
 
 // arrived is the data that a call has received, and that may still be in memory.
@@ -91,8 +105,8 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
 	conn.input = bufio.NewReaderSize(throttledReader{conn, r}, readBuffer)
-	conn.mu.calls = map[uint32]arrived{}
-	conn.mu.unsent = map[share]int64{}
+	conn.mu.calls = map[uint32]*openCall{}
+	conn.mu.unsent = map[outboxKey]*outbox{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Store(conn, nil)
 	return conn
@@ -153,16 +167,22 @@ func (r throttledReader) Read(p []byte) (int, error) {
 }
 
 func (c *rpcConn) Write(p []byte) (int, error) {
+	c.writing.Store(true)
+	defer c.writing.Store(false)
 	if err := c.sendGoAway(); err != nil {
 		return 0, err
 	}
 	n, err := c.Conn.Write(p)
-	c.out.Scan(p[:n], c.sent)
 	c.s.calls.sent.Add(float64(n))
-	if n >= 4<<10 { // part of a response, not only a few control frames
-		c.mu.Lock()
-		c.mu.progressAt = c.now()
-		c.mu.Unlock()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.out.Skip > 0 && c.lastSent.Kind == conns.FrameData { // p continues that frame
+		c.sentData(c.lastSent.Stream, 0)
+	}
+	c.out.Scan(p[:n], c.sent)
+	if n >= conns.MinProgress {
+		c.mu.activeAt = c.now()
 	}
 	return n, err
 }
@@ -181,33 +201,44 @@ func (c *rpcConn) received(f conns.Frame) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	data, open := c.mu.calls[f.Stream]
+	call, open := c.mu.calls[f.Stream]
 	switch {
 	case f.Kind == conns.FrameHeaders && !open:
-		c.mu.calls[f.Stream] = arrived{}
-		c.mu.workedAt = c.now()
+		c.mu.calls[f.Stream] = &openCall{}
+		c.mu.activeAt = c.now()
 		c.mu.used += callBytes
 	case f.Kind == conns.FrameData && open:
-		c.mu.calls[f.Stream] = arrived{bytes: data.bytes + f.N, frames: data.frames + 1}
+		call.bytes += f.N
+		call.frames++
 		c.mu.used += f.N + frameBytes
-	case f.Kind == conns.FrameReset && open:
-		c.endCall(f.Stream, data)
+	case f.Kind == conns.FrameWindow && open:
+		call.windowUsed -= f.N
+	case f.Kind == conns.FrameReset:
+		c.endCall(f.Stream)
 	}
 }
 
-// sent records a frame to the client, and subtracts a call if the frame ends it.
+// sent records a frame to the client, and subtracts a call if the frame ends it. The caller holds c.mu.
 func (c *rpcConn) sent(f conns.Frame) {
 	c.lastSent = f
 	c.sentGoAway = c.sentGoAway || f.Kind == conns.FrameGoAway
 
 	isTrailer := f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0
-	if f.Kind != conns.FrameReset && !isTrailer {
-		return
+	switch {
+	case f.Kind == conns.FrameData:
+		c.sentData(f.Stream, f.N)
+	case f.Kind == conns.FrameReset, isTrailer:
+		c.endCall(f.Stream)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if data, open := c.mu.calls[f.Stream]; open {
-		c.endCall(f.Stream, data)
+}
+
+// sentData records that the last write had data of a stream, and used n more bytes of its window. The caller holds c.mu.
+func (c *rpcConn) sentData(stream uint32, n int64) {
+	c.mu.dataEnd = c.client.Written()
+	if call, open := c.mu.calls[stream]; open {
+		call.windowUsed += n
+		call.dataEnd = c.mu.dataEnd
+		call.unreadSteps = 0
 	}
 }
 
@@ -216,20 +247,25 @@ func (c *rpcConn) sent(f conns.Frame) {
 func (c *rpcConn) consumed(stream uint32, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if data, open := c.mu.calls[stream]; open {
-		left := max(data.bytes-n, 0)
-		rest := arrived{bytes: left, frames: min(data.frames, left)}
-		c.mu.calls[stream] = rest
-		c.mu.used -= data.memory() - rest.memory()
+	if call, open := c.mu.calls[stream]; open {
+		left := max(call.bytes-n, 0)
+		rest := arrived{bytes: left, frames: min(call.frames, left)}
+		c.mu.used -= call.memory() - rest.memory()
+		call.arrived = rest
 		c.releaseSurplus()
 	}
 }
 
-// endCall subtracts all that is left of a call. The caller holds c.mu.
-func (c *rpcConn) endCall(stream uint32, data arrived) {
+// endCall subtracts all that is left of a call, if it is open. Its unsent responses stay reserved, because gRPC keeps
+// them for as long as a write is blocked. The caller holds c.mu.
+func (c *rpcConn) endCall(stream uint32) {
+	call, open := c.mu.calls[stream]
+	if !open {
+		return
+	}
 	delete(c.mu.calls, stream)
-	c.mu.used -= callBytes + data.memory()
-	c.mu.progressAt = c.now()
+	c.mu.used -= callBytes + call.memory()
+	c.mu.activeAt = c.now()
 	c.releaseSurplus()
 }
 

@@ -91,7 +91,7 @@ func TestCallsKnowTheirStreams(t *testing.T) {
 		for key := range n.server.conns.Range {
 			c := key.(*rpcConn)
 			c.mu.Lock()
-			found := maps.Equal(c.mu.calls, want)
+			found := maps.EqualFunc(c.mu.calls, want, func(c *openCall, a arrived) bool { return c.arrived == a })
 			c.mu.Unlock()
 			if found {
 				return true

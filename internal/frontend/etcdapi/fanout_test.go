@@ -124,15 +124,19 @@ func TestFrozenClientsMakeRoom(t *testing.T) {
 			s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(limit)}, Monitoring{}, zap.NewNop())
 			defer s.Close()
 			c := s.newConn(&net.TCPConn{}, nil)
+			c.client = &conns.Conn{}
 			c.identify("app")
 			const held = limit * 9 / 10
 			c.mu.budget.Force("app", held)
 			if frozen {
-				c.addUnsent(c.mu.budget, held)
+				c.received(conns.Frame{Kind: conns.FrameHeaders})
+				c.addUnsent(&reply{from: c.mu.budget, size: held})
 			} else {
 				c.mu.reserved = held
 			}
-			s.clock.Add(stuckSteps)
+			for range conns.StuckSteps {
+				s.step()
+			}
 			if got := try(s); got != frozen {
 				t.Errorf("with unsent responses: %t, %s got room: %t, want %t", frozen, name, got, frozen)
 			}

@@ -117,7 +117,7 @@ func (s *Server) takeReply(ctx context.Context, m proto.Message, n int) *reply {
 	if held == 0 {
 		return nil
 	}
-	r := &reply{message: m, conn: connOf(ctx), from: share{budget, call.principal}, size: int64(n) + messageBytes}
+	r := replyTo(ctx, m, n, share{budget, call.principal})
 	budget.Force(call.principal, r.size-held) // the data may have shrunk, and RangeStream adds a few bytes
 	s.releaseResults(ctx)
 	return r

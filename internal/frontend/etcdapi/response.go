@@ -35,8 +35,27 @@ type reply struct {
 
 	message proto.Message
 	conn    *rpcConn
+	stream  uint32
 	from    share
-	size    int64 // reserved
+	size    int64   // reserved
+	outbox  *outbox // owns the reservation once the message is encoded
+}
+
+// replyTo returns the reply for a response of n bytes. The caller reserves its size.
+func replyTo(ctx context.Context, m proto.Message, n int, from share) *reply {
+	return &reply{message: m, conn: connOf(ctx), stream: callOf(ctx).stream, from: from, size: int64(n) + messageBytes}
+}
+
+// outbox is the reservation in one budget for a call's encoded responses. The connection's lock guards it.
+type outbox struct {
+	outboxKey
+	bytes      int64 // Zero means that the outbox has been released, and is never used again.
+	endedSteps int   // since the call has ended; see rpcConn.observe
+}
+
+type outboxKey struct {
+	stream uint32
+	from   share
 }
 
 // newReply reserves the memory for a response of n bytes. It waits until ctx ends.
@@ -48,7 +67,7 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 
 	call := callOf(ctx)
 	memory := s.limits.Memory
-	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.principal}, size: int64(n) + messageBytes}
+	r := replyTo(ctx, m, n, share{&memory.Calls, call.principal})
 	switch {
 	case call.needsNoToken:
 		r.from = share{&memory.Public, ""}
@@ -70,7 +89,7 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 // have written something by now, so their error must not say that they had no effect.
 func (s *Server) reserveResponse(ctx context.Context, from share, n int64) error {
 	if callOf(ctx).watches {
-		return from.ReserveInTurn(ctx, from.principal, n)
+		return from.ReserveInTurn(ctx, from.principal, n, s.limits.Refusals)
 	}
 	if err := s.reserve(ctx, from, n); err != nil {
 		return errs.OutcomeUnknown(err)
@@ -159,7 +178,7 @@ func (r *reply) Ref() { r.references.Add(1) }
 // Free removes a reference. gRPC removes the last one when the response has been sent, or its call has ended.
 func (r *reply) Free() {
 	if r.references.Add(-1) == 0 {
-		r.conn.releaseUnsent(r.from, r.size)
+		r.conn.releaseUnsent(r)
 	}
 }
 
@@ -183,7 +202,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	r.message = nil // so that it can be freed
 	r.SliceBuffer = data
 	r.Ref()
-	r.conn.addUnsent(r.from, r.size)
+	r.conn.addUnsent(r)
 	return mem.BufferSlice{r}, nil
 }
 
@@ -204,33 +223,43 @@ func appendMessage(data []byte, m proto.Message) ([]byte, error) {
 	return data, err
 }
 
-// addUnsent hands the reservation of an encoded response over to the connection. Closing the connection releases all
-// such reservations, because gRPC then drops the responses without calling Free.
-func (c *rpcConn) addUnsent(from share, n int64) {
+// addUnsent hands the reservation of an encoded response over to the connection. gRPC may drop the response without
+// calling Free if its call or its connection has ended. observe or releaseAll then releases the reservation.
+func (c *rpcConn) addUnsent(r *reply) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
-		from.Release(from.principal, n)
+		r.from.Release(r.from.principal, r.size)
 		return
 	}
 	if len(c.mu.unsent) == 0 {
-		c.mu.progressAt = c.now()
+		c.startObserving()
 	}
-	c.mu.unsent[from] += n
+	key := outboxKey{r.stream, r.from}
+	r.outbox = c.mu.unsent[key]
+	if r.outbox == nil {
+		r.outbox = &outbox{outboxKey: key}
+		c.mu.unsent[key] = r.outbox
+	}
+	r.outbox.bytes += r.size
 }
 
-// releaseUnsent releases the reservation of a response that has been sent or dropped.
-func (c *rpcConn) releaseUnsent(from share, n int64) {
+// releaseUnsent releases the reservation of a response that gRPC has freed, unless it has already been released.
+func (c *rpcConn) releaseUnsent(r *reply) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.closed {
-		return
+	if !c.mu.closed && r.outbox.bytes > 0 {
+		c.releaseOutbox(r.outbox, r.size)
 	}
-	from.Release(from.principal, n)
-	c.mu.progressAt = c.now()
-	c.mu.unsent[from] -= n
-	if c.mu.unsent[from] == 0 {
-		delete(c.mu.unsent, from)
+}
+
+// releaseOutbox releases n of the bytes of an outbox. The caller holds c.mu.
+func (c *rpcConn) releaseOutbox(out *outbox, n int64) {
+	out.from.Release(out.from.principal, n)
+	c.mu.activeAt = c.now()
+	out.bytes -= n
+	if out.bytes == 0 {
+		delete(c.mu.unsent, out.outboxKey)
 	}
 }
 
@@ -245,19 +274,18 @@ func (c *rpcConn) addWorking(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.working += n
-	c.mu.workedAt = c.now()
+	c.mu.activeAt = c.now()
 }
 
 // releaseAll is called when the connection is closed.
 func (c *rpcConn) releaseAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for from, n := range c.mu.unsent {
-		from.Release(from.principal, n)
+	for _, out := range c.mu.unsent {
+		c.releaseOutbox(out, out.bytes)
 	}
 	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
 	c.mu.closed = true
-	c.mu.unsent = nil
 	c.mu.reserved = 0
 	c.mu.used = 0
 	clear(c.mu.calls)

@@ -10,22 +10,97 @@ import (
 	"pontoon/internal/frontend/fairshare"
 )
 
-// A gRPC client that does not read keeps its responses in memory. It is disconnected once another client needs that
-// memory. JSON handlers write their own responses, so they use conns.Conn.CloseIfStuck instead.
+// A gRPC client that does not read its connection, or one of its streams, keeps the responses in memory. Once another
+// client needs that memory, the whole connection is closed, because gRPC cannot end a stream before its responses are
+// sent. JSON handlers write their own responses, so they use conns.Conn.CloseIfStuck instead.
 //
 // The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
 // only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
 
+// Steps of the clock, in addition to those that package conns defines for all APIs.
 const (
-	stuckSteps = conns.StuckSteps // clock steps without progress, after which a client counts as not reading
-	clockStep  = conns.StuckStep
+	idleSteps  = 10 // after which calls without unsent responses count as idle
+	dropSteps  = 10 // after which gRPC has dropped the responses of an ended call, unless a write is blocked
+	finalSteps = 2  // the last of conns.UnreadSteps, which count only if the member can receive window updates
 )
 
-// runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock
-// does not catch up after the member has had no CPU.
+// runClock advances Server.clock by one for each conns.StuckStep, until the server is closed. Unlike real time, this
+// clock does not catch up after the member has had no CPU.
 func (s *Server) runClock() {
-	for wait.Sleep(s.incoming.closed, clockStep) == nil {
-		s.clock.Add(1)
+	for wait.Sleep(s.incoming.closed, conns.StuckStep) == nil {
+		s.step()
+	}
+}
+
+func (s *Server) step() {
+	s.clock.Add(1)
+	for c := range s.sending.Range {
+		c.(*rpcConn).observe()
+	}
+}
+
+// startObserving is called when the client has something to read again. The caller holds c.mu.
+func (c *rpcConn) startObserving() {
+	c.mu.progress = conns.Progress{}
+	if !c.mu.observed {
+		c.mu.observed = true
+		c.s.sending.Store(c, nil)
+	}
+}
+
+// observe records what has happened to the unsent responses during one step of the clock.
+func (c *rpcConn) observe() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.mu.unsent) == 0 {
+		c.mu.observed = false
+		c.s.sending.Delete(c)
+		return
+	}
+
+	delivered := c.client.Delivered()
+	c.mu.progress.Step(min(delivered, c.mu.dataEnd)) // pings and refused calls are not progress
+
+	writing := c.writing.Load()
+	written := c.client.Written()
+	blocked := writing && written == c.mu.written
+	c.mu.written = written
+	c.observeStreams(delivered, blocked)
+	if !writing {
+		c.releaseDropped()
+	}
+}
+
+// observeStreams counts a step for each stream that is waiting only for its client: the client has received the whole
+// window, and has not extended it. The time since a stream's last frame would not show this. On a slow link, a stream
+// waits long for its turn, and its frames then wait in the kernel behind those of other streams.
+//
+// While a write is blocked, the member does not read either (see conns.Conn.Read), so it may not have seen a window
+// update yet. The caller holds c.mu.
+func (c *rpcConn) observeStreams(delivered int64, blocked bool) {
+	window := c.in.InitialWindow()
+	for _, call := range c.mu.calls {
+		waitsForClient := call.windowUsed >= window && call.dataEnd <= delivered
+		if !waitsForClient {
+			call.unreadSteps = 0
+		} else if !blocked || call.unreadSteps < conns.UnreadSteps-finalSteps {
+			call.unreadSteps++
+		}
+	}
+}
+
+// releaseDropped releases the reservations of responses that gRPC has dropped without calling Free. That happens if a
+// stream is reset just before its response is queued. The response stays in memory until gRPC's writer has taken it
+// from the queue, and only a write can block the writer. So the caller, which holds c.mu, skips the steps during writes.
+func (c *rpcConn) releaseDropped() {
+	for _, out := range c.mu.unsent {
+		if _, open := c.mu.calls[out.stream]; open {
+			continue
+		}
+		out.endedSteps++
+		if out.endedSteps >= dropSteps {
+			c.releaseOutbox(out, out.bytes)
+		}
 	}
 }
 
@@ -86,22 +161,23 @@ func (s *Server) closeStuck(limit errs.Limit, nextSearch *atomic.Int64, selected
 	return true
 }
 
-// stuckBytes returns the size of the selected reservations, or zero if the client is reading.
+// stuckBytes returns the size of the selected reservations, except those for which the client is making progress.
 func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.now()-c.mu.progressAt < stuckSteps {
-		return 0
+	frozen := c.mu.progress.Stuck()
+	for _, out := range c.mu.unsent {
+		call, open := c.mu.calls[out.stream]
+		unread := open && call.unreadSteps >= conns.UnreadSteps
+		if (frozen || unread) && selected(out.from, true) {
+			n += out.bytes
+		}
 	}
 
-	handlersIdle := c.mu.working == 0 && c.now()-c.mu.workedAt >= stuckSteps
-	if handlersIdle && selected(c.mu.budget, false) {
-		n = c.mu.reserved
-	}
-	for s, size := range c.mu.unsent {
-		if selected(s, true) {
-			n += size
-		}
+	receiving := len(c.mu.unsent) > 0 && !frozen
+	idle := c.mu.working == 0 && c.now()-c.mu.activeAt >= idleSteps
+	if idle && !receiving && selected(c.mu.budget, false) {
+		n += c.mu.reserved
 	}
 	return n
 }

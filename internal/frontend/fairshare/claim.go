@@ -5,6 +5,9 @@ import (
 	"math/bits"
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"pontoon/internal/base/metrics"
 )
 
 // Claim is the memory reservation for a read, whose size is known only after the read has run. If Cover fails, the read
@@ -76,15 +79,23 @@ func (c *Claim) Wait(ctx context.Context) error {
 	return nil
 }
 
+// longWait is the time after which ReserveInTurn reports a delay. Clients that do not read are disconnected sooner.
+const longWait = 10 * time.Second
+
 // ReserveInTurn reserves n bytes as a Claim does, for a caller that holds no other part of b. It suits the messages of
-// watches, thousands of which may wait at once. It returns errs.Overloaded if ctx ends first.
-func (b *Budget) ReserveInTurn(ctx context.Context, principal string, n int64) error {
-	if n > b.Limit/3 {
-		return b.overdraw(ctx, principal, n)
-	}
+// watches, thousands of which may wait at once. It reports a long wait to log, which may be nil. It returns
+// errs.Overloaded if ctx ends first.
+func (b *Budget) ReserveInTurn(ctx context.Context, principal string, n int64, log *metrics.Refusals) error {
 	var c Claim
-	if c.Cover(b, principal, n) {
+	huge := n > b.Limit/3
+	if !huge && c.Cover(b, principal, n) {
 		return nil
+	}
+
+	warning := time.AfterFunc(longWait, func() { log.WatchDelayed(b.Name) })
+	defer warning.Stop()
+	if huge {
+		return b.overdraw(ctx, principal, n)
 	}
 	return c.Wait(ctx)
 }

@@ -75,7 +75,7 @@ func TestHugeMessagesTakeTurns(t *testing.T) {
 		b := &Budget{Limit: 1000}
 		b.Force("reader", 100)
 		for range 3 {
-			go b.ReserveInTurn(t.Context(), "watcher", 2000)
+			go b.ReserveInTurn(t.Context(), "watcher", 2000, nil)
 		}
 		for range 3 {
 			synctest.Wait()
