@@ -214,8 +214,9 @@ func (s *State) deleteRange(c *Command, _ uint64) Result {
 func (s *State) bumpRevision(c *Command, _ uint64) Result {
 	s.leases.lastID = max(s.leases.lastID, c.Lease)
 	if c.Revision > s.revision {
-		s.revision = c.Revision // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
-		s.dropThrough(c.Revision)
+		s.announceDrop(s.History().Skip(c.Revision), c.Revision)
+		s.revision = c.Revision
+		s.history.Drop(c.Revision)
 	}
 	return Result{Revision: s.revision}
 }
