@@ -70,6 +70,7 @@ func (r *Replica) setMetadata(state *kv.State, summary Summary) {
 	defer r.metadata.Unlock()
 	r.metadata.state = state
 	r.metadata.summary = summary
+	r.metadata.replacements++
 }
 
 // Peek calls f with a state. f may use only its tokens and replay windows. Peek does not wait for Replace: until the
