@@ -25,7 +25,6 @@ import (
 
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/frontend/httpapi"
@@ -43,13 +42,20 @@ type twoAPIs struct {
 
 func serveBoth(t *testing.T, r *rand.Rand) *twoAPIs {
 	n := serve(t)
-	who, reg := &access.Access{Tokens: n, Log: zap.NewNop()}, prometheus.NewRegistry()
-	limits := frontend.Limits{
-		MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxTxnBytes: 4 << 20, MaxInFlight: 1000, MaxExports: 1, MaxConns: 100,
-		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, Memory: fairshare.NewMemory(5 << 20),
-	}
-	h := httpapi.New(n, httpapi.Routes{}, limits, who, httpapi.NewMetrics(reg, who), reg, zap.NewNop())
+	h := n.httpAPI(&access.Access{Tokens: n, Log: zap.NewNop()}, fairshare.NewMemory(5<<20))
 	return &twoAPIs{testNode: n, t: t, rand: r, etcd: n.dial(t, clientv3.Config{}), http: h}
+}
+
+// httpAPI returns the HTTP API for the node's data.
+func (n *testNode) httpAPI(who *access.Access, memory *fairshare.Memory) http.Handler {
+	limits := n.server.limits
+	limits.MaxKeyBytes = 4096
+	limits.MaxValueBytes = 1 << 20
+	limits.MaxTxnBytes = 4 << 20
+	limits.MaxExports = 1
+	limits.Memory = memory
+	reg := prometheus.NewRegistry()
+	return httpapi.New(n, httpapi.Routes{}, limits, who, httpapi.NewMetrics(reg, who), reg, zap.NewNop())
 }
 
 // call sends a request to the HTTP API.

@@ -172,7 +172,7 @@ func (c *candidate) writeKey(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResp
 
 // wait returns when the key is the oldest one, or fails when it is gone.
 //
-// The ranges are not part of a transaction, which cannot sort more than kv.MaxTxnItems keys.
+// The ranges are not part of a transaction, which would hold all keys in memory to sort them.
 func (c *candidate) wait(ctx context.Context) (*pb.ResponseHeader, error) {
 	for {
 		oldest, err := c.firstKey(ctx, pb.RangeRequest_ASCEND, 0)
