@@ -13,7 +13,7 @@ SIM      ?= -sim.duration=1h -sim.seed=1000000
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
-.PHONY: prepare-release release release-data generate pictures module-path compare
+.PHONY: prepare-release release release-data generate pictures module-path compare clients
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
@@ -66,6 +66,9 @@ overload: ## attack a process with thousands of connections, for minutes, and pr
 
 attack: ## attack a member with little memory for DURATION (10m), as root; SEED repeats a run
 	go test -v -timeout 0 -tags long -run '^TestAttack$$' ./tests/stress -attack.duration $(DURATION) -attack.seed $(SEED)
+
+clients: ## run random mixes of prompt, slow and frozen clients for DURATION (10m); SEED is the first one
+	go test -v -count=1 -timeout 0 -tags long -run '^TestRandomClients$$' ./internal/frontend/etcdapi -clients.duration $(DURATION) -clients.seed $(SEED)
 
 bench: ## run the benchmarks BENCH (all) in PKG
 	go test -run '^$$' -bench '$(BENCH)' -benchmem $(PKG)

@@ -61,15 +61,14 @@ func intrusions() map[string]func(*intruder) {
 		derived: (*intruder).sendDerived,
 		"messages that grow when they are decoded": (*intruder).sendGrowingMessages,
 	}
-	for _, x := range attacks {
-		all[x.name] = func(a *intruder) { a.runAttack(x) }
+	for _, x := range append(attacks, canceledLists) {
+		all[x.name] = func(a *intruder) { a.runAttack(x, time.Duration(1000+a.rand.IntN(4000))*time.Millisecond) }
 	}
 	return all
 }
 
-// runAttack runs an attack on the protocols for one to five seconds. Each connection goes to a random port.
-func (a *intruder) runAttack(x attack) {
-	lasts := time.Duration(1000+a.rand.IntN(4000)) * time.Millisecond
+// runAttack runs an attack on the protocols. Each connection goes to a random port.
+func (a *intruder) runAttack(x attack, lasts time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), min(lasts, time.Until(a.until)))
 	defer cancel()
 
@@ -184,6 +183,9 @@ func TestAttack(t *testing.T) {
 	a.observe(admin, p.As(writer))
 	a.probeAll(slices.Repeat(a.calls, 8))
 	t.Logf("single requests took %v", time.Since(began))
+	alone := a // other attacks would keep its huge responses waiting
+	alone.tokens = []string{"Bearer " + writer}
+	alone.runAttack(canceledLists, 8*time.Second)
 	a.until = time.Now().Add(*attackDuration)
 	running := func() bool { return p.Running() && time.Now().Before(a.until) }
 	var wg sync.WaitGroup

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/rawhttp"
@@ -261,11 +262,10 @@ func (a *attackers) requestFlood(i int, c net.Conn) error {
 
 // HTTP/2.
 
-// The kinds of frames and the flag that package conns does not need.
+// The kind of frame and the flag that package conns does not need.
 const (
-	frameSettings = 4
-	framePing     = 6
-	flagAck       = 1
+	framePing = 6
+	flagAck   = 1
 )
 
 const (
@@ -293,7 +293,7 @@ func hpackString(s string) string {
 }
 
 // http2Start opens a connection on which the server cannot send any data, because the client's window is 0 bytes.
-var http2Start = rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(frameSettings, flagAck, 0, "")
+var http2Start = rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(conns.FrameSettings, flagAck, 0, "")
 
 // startRequest sends a request's header and some data, but does not end the request.
 func startRequest(c net.Conn, stream uint32, header, data string) error {
@@ -348,10 +348,7 @@ func (a *attackers) unfinishedGRPCMessages(_ int, c net.Conn) error {
 	if _, err := io.WriteString(c, http2Start); err != nil {
 		return err
 	}
-	header := "\x83\x87\x01\x01x" + // POST https://x
-		headerField(":path", "/etcdserverpb.KV/Put") +
-		headerField("content-type", "application/grpc") +
-		headerField("authorization", a.token)
+	header := a.grpcHeader("/etcdserverpb.KV/Put")
 	message := grpcMessage(largeValue + largeValue[:950_000])
 	for stream := uint32(1); stream < 1000; stream += 2 {
 		if err := startRequest(c, stream, header, message[:len(message)-1]); err != nil {
@@ -362,10 +359,46 @@ func (a *attackers) unfinishedGRPCMessages(_ int, c net.Conn) error {
 	return a.sendAndStall(c)
 }
 
+func (a *attackers) grpcHeader(path string) string {
+	return "\x83\x87\x01\x01x" + // POST https://x
+		headerField(":path", path) +
+		headerField("content-type", "application/grpc") +
+		headerField("authorization", a.token)
+}
+
+// canceledLists is not in attacks, because it needs the data of ageStore.
+var canceledLists = attack{
+	name:          "canceled lists on connections that nobody reads",
+	run:           (*attackers).cancelUnreadList,
+	protocol:      "h2",
+	etcdOnly:      true,
+	intruderConns: 24,
+}
+
+// cancelUnreadList requests 60 MiB, stops reading when they begin to arrive, and cancels the call. gRPC's blocked writer
+// then keeps the response of a call that has ended.
+func (a *attackers) cancelUnreadList(_ int, c net.Conn) error {
+	const gib = "\x40\x00\x00\x00"
+	const readLargeValues = "\x12\x16\x0a\x14" + "\x0a\x08a/large/" + "\x12\x08a/large0" // an operation of a Txn
+	request := conns.HTTP2Preface +
+		rawhttp.HTTP2Frame(conns.FrameSettings, 0, 0, "\x00\x04"+gib) + // the window of each stream
+		rawhttp.HTTP2Frame(conns.FrameWindow, 0, 0, gib) +
+		rawhttp.HTTP2Frame(conns.FrameHeaders, conns.EndHeaders, 1, a.grpcHeader("/etcdserverpb.KV/Txn")) +
+		rawhttp.HTTP2Frame(conns.FrameData, conns.EndStream, 1, grpcMessage(strings.Repeat(readLargeValues, 3)))
+	if _, err := io.WriteString(c, request); err != nil {
+		return err
+	}
+	if _, err := io.CopyN(io.Discard, c, maxFrame); err != nil {
+		return err
+	}
+	a.pause(100 * time.Millisecond) // the socket's buffers fill up
+	return a.sendAndStall(c, rawhttp.HTTP2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08"))
+}
+
 // frameFlood sends pings, settings, or requests that it resets at once.
 func (a *attackers) frameFlood(i int, c net.Conn) error {
 	ping := func(uint32) string { return rawhttp.HTTP2Frame(framePing, 0, 0, "12345678") }
-	settings := func(uint32) string { return rawhttp.HTTP2Frame(frameSettings, 0, 0, "") }
+	settings := func(uint32) string { return rawhttp.HTTP2Frame(conns.FrameSettings, 0, 0, "") }
 	reset := func(stream uint32) string {
 		return rawhttp.HTTP2Frame(conns.FrameHeaders, withoutBody, stream, getRoot) +
 			rawhttp.HTTP2Frame(conns.FrameReset, 0, stream, "\x00\x00\x00\x08")

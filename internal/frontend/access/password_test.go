@@ -23,6 +23,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 )
 
 // stateTokens are the tokens of a state that no goroutine changes.
@@ -31,6 +32,8 @@ type stateTokens struct{ *kv.State }
 func (stateTokens) CatchUp(context.Context) error     { return nil }
 func (stateTokens) AwaitReplay(context.Context) error { return nil }
 func (stateTokens) Replaying() bool                   { return false }
+
+func (stateTokens) TokensVersion() replica.TokensVersion { return replica.TokensVersion{} }
 
 func loadUsers(t *testing.T, users ...kv.Token) *Access {
 	l := kv.NewLoader(0)

@@ -227,6 +227,7 @@ func TestGoAwayWaitsForEndOfFrame(t *testing.T) {
 		for split := 1; split < len(begun); split++ {
 			network := &recordingConn{}
 			c := s.newConn(network, network)
+			c.client = &conns.Conn{}
 			for _, part := range []string{begun[:split], begun[split:], data, data} {
 				if _, err := c.Write([]byte(part)); err != nil {
 					t.Fatal(err)

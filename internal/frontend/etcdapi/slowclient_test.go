@@ -86,6 +86,7 @@ func TestUnreadResponses(t *testing.T) {
 			n := serve(t)
 			n.put(t, "a", strings.Repeat("v", smallResponse/2))
 			n.put(t, "large", strings.Repeat("v", 1<<20))
+			n.put(t, "b", strings.Repeat("v", smallResponse/4))
 			budget := c.budget(n.server.limits.Memory)
 			budget.Limit = 4 << 20
 			n.server.limits.DefaultTimeout = poll.Timeout // Server.clock is slow on a busy machine
@@ -103,12 +104,23 @@ func TestUnreadResponses(t *testing.T) {
 					break // the connection was closed
 				}
 				_ = s.SendMsg(c.message) // the error is that of the call
+				if c.message == watch {
+					_ = s.SendMsg(watch) // the events of two watches exceed the stream's window
+				}
+			}
+			if budget == smallEvents(n.server.limits.Memory) {
+				poll.Until(t, "the unread events to fill the budget", budget.HasWaiters)
 			}
 			good := n.dial(t, clientv3.Config{})
 			for _, key := range []string{"a", "large"} {
 				if _, err := good.Get(t.Context(), key); err != nil {
 					t.Errorf("a client that reads: %v", err)
 				}
+			}
+			limited, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+			defer cancel()
+			if r := <-good.Watch(limited, "a", clientv3.WithRev(1)); len(r.Events) != 1 {
+				t.Errorf("a watch that is read got %d events and the error %v, want one event", len(r.Events), r.Err())
 			}
 			// One reading is not enough: Used includes each refused attempt for a moment, and waiting calls keep trying.
 			poll.Until(t, "the reservations are within the limit", func() bool { return budget.Used() <= budget.Limit })

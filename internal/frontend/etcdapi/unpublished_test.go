@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -157,4 +158,25 @@ func TestProgressCoversAcknowledgedWrites(t *testing.T) {
 	n.put(t, "b", "2")
 	w.progress()
 	w.want("-1@2")
+}
+
+// An idle watch whose start was in the future has missed nothing when the history is shortened, even if the hub learns
+// of both at once.
+func TestFutureWatchSurvivesCompaction(t *testing.T) {
+	other := kv.Command{Op: kv.OpPut, Key: "other"}
+	for _, op := range []kv.Op{kv.OpCompact, kv.OpDropHistory, kv.OpEraseHistory, kv.OpBumpRevision} {
+		n := serve(t)
+		for range maxReplays { // the watch must not depend on a replay that comes in time
+			n.server.replays <- struct{}{}
+		}
+		w := n.watch(t)
+		w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 3})
+		w.want("0@1 created")
+		n.Apply(other, other, other, other, kv.Command{Op: op, Revision: 9})
+		for range maxReplays {
+			<-n.server.replays
+		}
+		n.put(t, "a", "new")
+		w.want(fmt.Sprintf("0@%d put a=new:%[1]d", n.Changes().Revision()))
+	}
 }

@@ -3,6 +3,12 @@ package fairshare
 import (
 	"testing"
 	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"pontoon/internal/base/metrics"
 )
 
 // Claims are served in order. They delay neither much smaller claims nor writes.
@@ -85,4 +91,27 @@ func TestHugeMessagesTakeTurns(t *testing.T) {
 			b.Release("watcher", 2000)
 		}
 	})
+}
+
+// A watch that waits for a long time causes a warning.
+func TestLongWaitIsLogged(t *testing.T) {
+	for _, size := range []int64{10, 1000} {
+		synctest.Test(t, func(t *testing.T) {
+			core, logs := observer.New(zap.WarnLevel)
+			refusals := metrics.NewRefusals(nil, zap.New(core))
+			b := &NewMemory(1000).Responses
+			for want, wait := range []time.Duration{longWait / 2, 2 * longWait} {
+				b.Force("", b.Limit)
+				time.AfterFunc(wait, func() { b.Release("", b.Limit) })
+				if err := b.ReserveInTurn(t.Context(), "", size, refusals); err != nil {
+					t.Fatal(err)
+				}
+				b.Release("", size)
+				time.Sleep(longWait)
+				if got := logs.FilterMessageSnippet("limit response_memory reached").Len(); got != want {
+					t.Errorf("a wait of %v for %d bytes caused %d warnings, want %d", wait, size, got, want)
+				}
+			}
+		})
+	}
 }

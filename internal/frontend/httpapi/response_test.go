@@ -249,8 +249,8 @@ func TestReplayWaitsForMemory(t *testing.T) {
 		synctest.Wait()
 		began = time.Now()
 		err := budget.Reserve(t.Context(), "", budget.Limit)
-		if waited := time.Since(began); err != nil || waited.Round(time.Second) != time.Second {
-			t.Errorf("alongside a frozen watch, a reservation returned %v after %v, want success after 1s", err, waited)
+		if waited := time.Since(began); err != nil || waited.Round(time.Second) != 3*time.Second {
+			t.Errorf("alongside a frozen watch, a reservation returned %v after %v, want success after 3s", err, waited)
 		}
 	})
 }

@@ -1,0 +1,137 @@
+package etcdapi
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
+	"pontoon/internal/testing/rawhttp"
+)
+
+// scriptedConn is a connection whose frames and clock a test controls. It has calls on streams 1 and 3, each with a
+// window of 1,000 bytes. The first has an unsent response.
+type scriptedConn struct {
+	*rpcConn
+	t        *testing.T
+	response *reply
+}
+
+func newScriptedConn(t *testing.T) scriptedConn {
+	s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(1 << 20)}, Monitoring{}, zap.NewNop())
+	t.Cleanup(func() { s.Close() })
+	pipes := rawhttp.NewPipeListener()
+	go func() { io.Copy(io.Discard, pipes.Dial(t)) }()
+	accepted, err := conns.NewBoundedListener(pipes, 1).Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := scriptedConn{rpcConn: s.newConn(accepted, nil), t: t}
+	t.Cleanup(func() { c.Close() })
+	c.client = accepted.(*conns.Conn)
+	c.in.Skip = 0
+	c.receive(conns.FrameSettings, 0, "\x00\x01\x00\x00\x00\x00"+"\x00\x04\x00\x00\x03\xe8")
+	c.receive(conns.FrameHeaders, 1, "")
+	c.receive(conns.FrameHeaders, 3, "")
+
+	from := share{Budget: &s.limits.Memory.Responses}
+	from.Force("", from.Limit)
+	c.response = &reply{message: &pb.RangeResponse{}, conn: c.rpcConn, stream: 1, from: from, size: from.Limit}
+	if _, err := limitedCodec.Marshal(c.response); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func (c scriptedConn) receive(kind byte, stream uint32, payload string) {
+	for _, b := range []byte(rawhttp.HTTP2Frame(kind, 0, stream, payload)) {
+		c.in.Scan([]byte{b}, c.received)
+	}
+}
+
+func (c scriptedConn) send(kind byte, stream uint32, size int) {
+	if _, err := io.WriteString(c, rawhttp.HTTP2Frame(kind, 0, stream, strings.Repeat("x", size))); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// A client loses its connection only if it is the reason why a response is not sent.
+func TestStuckConnections(t *testing.T) {
+	const never = 200
+	otherStream := func(c scriptedConn) { c.send(conns.FrameData, 3, 500) }
+	for _, tt := range []struct {
+		name     string
+		sent     int // bytes of the response
+		eachStep func(scriptedConn)
+		want     int // steps until the connection is stuck
+	}{
+		{"frozen", 999, func(scriptedConn) {}, conns.StuckSteps},
+		{"only headers arrive", 999, func(c scriptedConn) { c.send(conns.FrameHeaders, 3, 5000) }, conns.StuckSteps},
+		{"unread stream", 1000, otherStream, conns.UnreadSteps},
+		{"waiting for its turn", 999, otherStream, never},
+		{"slow stream", 1000, func(c scriptedConn) {
+			c.receive(conns.FrameWindow, 1, "\x00\x00\x01\x00")
+			c.send(conns.FrameData, 1, 256)
+		}, never},
+		{"extended window", 1000, func(c scriptedConn) {
+			c.receive(conns.FrameWindow, 1, "\x00\x00\x00\x01")
+			otherStream(c)
+		}, never},
+	} {
+		c := newScriptedConn(t)
+		c.send(conns.FrameData, 1, tt.sent)
+		steps := 0
+		for ; steps < never && c.stuckBytes(func(share, bool) bool { return true }) == 0; steps++ {
+			tt.eachStep(c)
+			c.s.step()
+		}
+		if steps != tt.want {
+			t.Errorf("%s: stuck after %d steps, want %d (%d means never)", tt.name, steps, tt.want, never)
+		}
+	}
+}
+
+// On a slow link, the client cannot extend a window before the data has arrived, and the member cannot read the update
+// while a write is blocked.
+func TestSlowLinkIsNotAnUnreadStream(t *testing.T) {
+	for _, tt := range []struct {
+		inTransit int64
+		blocked   bool
+	}{{inTransit: 1}, {blocked: true}} {
+		c := newScriptedConn(t)
+		c.send(conns.FrameData, 1, 1000)
+		for range 2 * conns.UnreadSteps {
+			c.observeStreams(c.client.Written()-tt.inTransit, tt.blocked)
+		}
+		if got := c.mu.calls[1].unreadSteps; got >= conns.UnreadSteps {
+			t.Errorf("%+v: the stream is unread for %d steps, want less than %d", tt, got, conns.UnreadSteps)
+		}
+	}
+}
+
+// The response of a canceled call is released exactly once, but not while gRPC's blocked writer may still hold it.
+func TestDroppedResponseIsReleased(t *testing.T) {
+	c := newScriptedConn(t)
+	check := func(when string, want int64) {
+		t.Helper()
+		for range dropSteps {
+			c.s.step()
+		}
+		if got := c.response.from.Used(); got != want {
+			t.Errorf("%s, %d bytes are reserved, want %d", when, got, want)
+		}
+	}
+	check("during the call", c.response.size)
+	c.writing.Store(true)
+	c.receive(conns.FrameReset, 1, "")
+	check("during a write", c.response.size)
+	c.writing.Store(false)
+	check("after the write", 0)
+	c.response.Free()
+	check("after a late call of Free", 0)
+}
