@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -90,6 +91,27 @@ func TestWatchesWaitForMemory(t *testing.T) {
 		if line, err := lines.ReadString('\n'); !strings.Contains(line, jsonBytes(value)) {
 			t.Errorf("the JSON watch got %.80q and the error %v, want a value of %d bytes", line, err, x.size)
 		}
+	}
+}
+
+// The request timeout does not limit how long a JSON watch waits for memory.
+func TestJSONWatchWaitsBeyondRequestTimeout(t *testing.T) {
+	t.Parallel()
+	const timeout = 500 * time.Millisecond
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.DefaultTimeout = timeout })
+	lines := n.jsonWatch(t, "k")
+	budget := &n.server.limits.Memory.Responses
+	release := n.exhaust(budget)
+	value := strings.Repeat("v", smallResponse)
+	n.put(t, "k", value)
+	poll.Until(t, "the watch to wait for memory", func() bool { return budget.WaitingClaims() == 1 })
+
+	time.Sleep(2 * timeout) // The timeout has to pass, and no event signals that.
+	release()
+	line, err := lines.ReadString('\n')
+	if !strings.Contains(line, jsonBytes(value)) {
+		t.Errorf("the JSON watch got %.80q and the error %v, want a value of %d bytes", line, err, len(value))
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -16,6 +17,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
 )
 
@@ -184,6 +186,43 @@ func TestElectionService(t *testing.T) {
 		if value = string(r.GetKv().GetValue()); err != nil || len(value) != 1 {
 			t.Fatalf("the observer received %v and error %v, want a leader's value, which has one letter", r, err)
 		}
+	}
+}
+
+// overloadedNode refuses a number of reads, and serves the later ones.
+type overloadedNode struct {
+	Node
+	refusals int64
+	reads    atomic.Int64
+}
+
+func (n *overloadedNode) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+	if n.reads.Add(1) <= n.refusals {
+		return errs.Overloaded
+	}
+	return n.Node.Read(ctx, o, whole, f)
+}
+
+// An observer's stream stays open while the member is too busy to read the election's leader.
+func TestObserveContinuesAfterOverload(t *testing.T) {
+	n := newTestNode()
+	overloaded := &overloadedNode{Node: n, refusals: 2}
+	n.startAs(t, overloaded)
+	n.put(t, "e/1", "a")
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	elections := epb.NewElectionClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	leaders, err := elections.Observe(ctx, &epb.LeaderRequest{Name: []byte("e")})
+	if err != nil {
+		t.Fatalf("Observe returned %v, want no error", err)
+	}
+
+	r, err := leaders.Recv()
+	if string(r.GetKv().GetValue()) != "a" {
+		t.Fatalf("the observer received %v and the error %v, want the value a", r, err)
+	}
+	if reads := overloaded.reads.Load(); reads <= overloaded.refusals {
+		t.Errorf("the observer made %d reads, want more than the %d refused ones", reads, overloaded.refusals)
 	}
 }
 

@@ -682,3 +682,33 @@ func TestSnapshotAfterShrinking(t *testing.T) {
 		}
 	}
 }
+
+// The disk is sized for two snapshots, so the snapshot after shrinking waits until the previous one is confirmed.
+func TestSnapshotAfterShrinkingWaitsForConfirmation(t *testing.T) {
+	const valueBytes = 100_000
+	f, snapshots := newTestFSM()
+	f.Config.SnapshotBytes = valueBytes / 2
+	confirmed := false
+	f.StartPurge = func(uint64) { confirmed = true }
+	put := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, valueBytes)}
+	f.commit(t, kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &put))) // This starts the first snapshot.
+	f.SnapshotEnded(Snapshot{Header: storage.SnapshotHeader{Index: f.Shared.Applied.At()}, Bytes: valueBytes})
+	f.commit(t, kv.AppendBatch(nil, 0, 0, 0,
+		kv.AppendCommand(nil, &kv.Command{Op: kv.OpDeleteRange, Span: record.SingleKey("k")}),
+		kv.AppendCommand(nil, &kv.Command{Op: kv.OpEraseHistory})))
+
+	// The first checkpoint is not comparable. The second is compared at the third, and confirmed at the fourth.
+	for checkpoints := range 4 { // Member 2 reports the same checksums as this member.
+		if confirmed || *snapshots != 1 {
+			t.Fatalf("after %d checkpoints: %d snapshots, the first is confirmed: %v; want 1 and false",
+				checkpoints, *snapshots, confirmed)
+		}
+		newest := f.Shared.Status.Load().Consistency.Newest
+		checkpoint := kv.Checksum{Member: 2, Checkpoint: true, Index: newest.Index, Sum: newest.Checksum}
+		f.commit(t, kv.AppendChecksum(nil, checkpoint))
+	}
+	if !confirmed || *snapshots != 2 {
+		t.Errorf("after all checkpoints: %d snapshots, the first is confirmed: %v; want 2 and true",
+			*snapshots, confirmed)
+	}
+}
