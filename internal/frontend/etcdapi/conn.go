@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"math"
 	"net"
@@ -44,7 +45,11 @@ type rpcConn struct {
 	addr    string               // the client's address
 	client  *conns.Conn          // the underlying connection
 	in, out conns.Frames
-	opening uint32 // the stream of the last header that gRPC has read; only the reading goroutine uses it
+
+	// Only the reading goroutine uses these fields.
+	opening uint32 // the stream of the last header that gRPC has read
+	highest uint32 // the highest stream that the client has used
+	invalid bool   // see checkFrame
 
 	writing       atomic.Bool // Write is running
 	mustReconnect atomic.Bool // see askToReconnect
@@ -137,7 +142,24 @@ func connOf(ctx context.Context) *rpcConn {
 func (c *rpcConn) Read(p []byte) (int, error) {
 	n, err := c.input.Read(p)
 	c.in.Scan(p[:n], c.received)
+	if c.invalid {
+		return 0, errInvalidFrame
+	}
 	return n, err
+}
+
+var errInvalidFrame = errors.New("the client has violated the HTTP/2 protocol")
+
+// checkFrame ends the connection if a call begins on a stream that is not new (RFC 9113, section 5.1.1). gRPC may accept
+// such a call although it is about to reset the stream for an earlier frame. The call would then seem to have ended, and
+// could use memory that is not reserved.
+func (c *rpcConn) checkFrame(f conns.Frame) {
+	if f.Kind == conns.FrameHeaders && f.Stream <= c.highest {
+		c.invalid = true
+	}
+	if f.Kind != conns.FramePriority && f.Kind != conns.FrameReset { // gRPC never responds to these
+		c.highest = max(c.highest, f.Stream)
+	}
 }
 
 // throttledReader reads from the network only when there is memory for what has arrived before.
@@ -195,6 +217,7 @@ func (c *rpcConn) Close() error {
 
 // received counts what a frame from the client adds.
 func (c *rpcConn) received(f conns.Frame) {
+	c.checkFrame(f)
 	if f.Kind == conns.FrameHeaders {
 		c.opening = f.Stream
 	}
@@ -213,7 +236,7 @@ func (c *rpcConn) received(f conns.Frame) {
 		c.mu.used += f.N + frameBytes
 	case f.Kind == conns.FrameWindow && open:
 		call.windowUsed -= f.N
-	case f.Kind == conns.FrameReset:
+	case f.Kind == conns.FrameReset && f.N == conns.ControlBytes: // gRPC does not end a call for an invalid one
 		c.endCall(f.Stream)
 	}
 }

@@ -114,6 +114,30 @@ func TestSlowLinkIsNotAnUnreadStream(t *testing.T) {
 	}
 }
 
+const cancelCode = "\x00\x00\x00\x08"
+
+// Frames after which gRPC would continue a call must not make the call seem to have ended.
+func TestFeignedEndOfCall(t *testing.T) {
+	frame := rawhttp.HTTP2Frame
+	header := frame(conns.FrameHeaders, conns.EndHeaders, 5, "")
+	for input, want := range map[string]error{
+		frame(conns.FrameReset, 0, 1, cancelCode)[:12]:              nil,
+		frame(conns.FrameReset, 0, 1, cancelCode+"x")[:13]:          nil,
+		frame(conns.FramePriority, 0, 7, "12345") + header:          nil,
+		frame(conns.FrameWindow, 0, 5, "\x00\x00\x00\x00") + header: errInvalidFrame,
+		header + header: errInvalidFrame,
+	} {
+		c := newScriptedConn(t)
+		c.input.Reset(strings.NewReader(input))
+		if _, err := io.ReadAll(c); err != want {
+			t.Errorf("reading %q returned %v, want %v", input, err, want)
+		}
+		if c.mu.calls[1] == nil {
+			t.Errorf("%q has ended the first call, want it to be open", input)
+		}
+	}
+}
+
 // The response of a canceled call is released exactly once, but not while gRPC's blocked writer may still hold it.
 func TestDroppedResponseIsReleased(t *testing.T) {
 	c := newScriptedConn(t)
@@ -128,7 +152,7 @@ func TestDroppedResponseIsReleased(t *testing.T) {
 	}
 	check("during the call", c.response.size)
 	c.writing.Store(true)
-	c.receive(conns.FrameReset, 1, "")
+	c.receive(conns.FrameReset, 1, cancelCode)
 	check("during a write", c.response.size)
 	c.writing.Store(false)
 	check("after the write", 0)
