@@ -27,6 +27,16 @@ func (d Dir) CheckWritable() error {
 	)
 }
 
+// CheckLog returns an error if the directory has no log.
+func (d Dir) CheckLog() error {
+	segments, err := d.logFiles()
+	if err != nil || len(segments) > 0 {
+		return err
+	}
+	return fmt.Errorf("there is no log in %s; if etcd uses --wal-dir, then on one member at a time, stop etcd, "+
+		"move the log's files there, and start etcd without that setting; if the log is lost, %s", d.path(logDir), replaceHint)
+}
+
 // Sizes returns the sizes of etcd's database and log, in bytes.
 func (d Dir) Sizes() (db, log int64, err error) {
 	path, err := d.databasePath()
@@ -46,12 +56,15 @@ func (d Dir) Sizes() (db, log int64, err error) {
 	return info.Size(), log, err
 }
 
+// restoredTerm is the term that a restore writes. Each election raises it.
+const restoredTerm = 1
+
 // InService reports whether the directory belongs to an etcd member that can simply resume if Pontoon does not start.
 // That is not the case after LockOut, or if etcdutl snapshot restore has just created the directory. InService must be
 // called before Close.
 func (s *Source) InService() bool {
 	isLockedOut := filepath.Base(s.db.Path()) == filepath.Base(lockedDatabase)
-	hadLeader := s.Ballot.Term > 1 // etcdutl writes term 1, and each election raises it
+	hadLeader := s.Ballot.Term > restoredTerm
 	return hadLeader && !isLockedOut
 }
 
@@ -111,14 +124,35 @@ func (d Dir) inspectMeta(meta *bbolt.Bucket, enableV2 bool) (roles, error) {
 	if err := s.readVersion(meta); err != nil {
 		return nil, err
 	}
-	if meta.Get(schema.MetaConfStateName) == nil { // after an upgrade from 3.4, only the log may record the voters
-		if err := s.readSnapshotRecord(d); err != nil {
-			return nil, fmt.Errorf("could not read the log in %s: %w", d.path(logDir), err)
-		}
-	}
-	conf, err := s.configuration(meta, nil)
+	conf, err := s.inspectVoters(d, meta)
 	if enableV2 {
 		err = errors.Join(err, s.CheckV2())
+	}
+	return conf, err
+}
+
+// inspectVoters is like configuration, but does not follow the log, whose entries may not fit in memory beside etcd.
+// After a restore, the database may describe the former cluster, so all restored members count as voters too.
+func (s *Source) inspectVoters(d Dir, meta *bbolt.Bucket) (roles, error) {
+	logErr := s.readSnapshotRecord(d)
+	if err := s.completeSnapshotRecord(d, meta); err != nil {
+		return nil, err
+	}
+	if meta.Get(schema.MetaConfStateName) == nil { // after an upgrade from 3.4, only the log may record the voters
+		if logErr != nil {
+			return nil, fmt.Errorf("could not read the log in %s: %w", d.path(logDir), logErr)
+		}
+		return s.configuration(meta, nil)
+	}
+
+	// logErr is no reason to refuse here: etcd is changing its log, and the swap reads it again.
+	conf, err := new(Source).configuration(meta, nil)
+	if err == nil && s.snapshot.GetTerm() == restoredTerm {
+		for _, id := range s.snapshot.GetConfState().GetVoters() {
+			if _, err := readMember(meta.Tx(), id); err == nil { // otherwise, it has been removed since
+				conf[id] = true
+			}
+		}
 	}
 	return conf, err
 }

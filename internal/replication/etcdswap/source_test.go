@@ -16,12 +16,14 @@ import (
 	"go.etcd.io/bbolt"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
@@ -43,10 +45,13 @@ type etcdFiles struct {
 	stored  []*pb.InternalRaftRequest    // applied to the database
 	buckets map[string]map[string]string // written to the database afterward
 	entries []*raftpb.Entry              // after the snapshot; a term of zero means 2
+	record  *walpb.Snapshot              // of the snapshot
 }
 
 func newEtcdFiles() *etcdFiles {
+	conf := &raftpb.ConfState{Voters: []uint64{0xb, 0xa}, Learners: []uint64{0xc}}
 	return &etcdFiles{
+		record: &walpb.Snapshot{Index: new(uint64(10)), Term: new(uint64(2)), ConfState: conf},
 		stored: []*pb.InternalRaftRequest{put("key", "stored")},
 		buckets: map[string]map[string]string{
 			"meta": {"consistent_index": number(10), "term": number(2)},
@@ -117,8 +122,7 @@ func (f *etcdFiles) write(t *testing.T) Dir {
 	wal.SegmentSizeBytes = 64 << 10
 	log, err := wal.Create(zap.NewNop(), d.path(logDir), owner)
 	must(t, err)
-	conf := &raftpb.ConfState{Voters: []uint64{0xb, 0xa}, Learners: []uint64{0xc}}
-	must(t, log.SaveSnapshot(&walpb.Snapshot{Index: new(uint64(10)), Term: new(uint64(2)), ConfState: conf}))
+	must(t, log.SaveSnapshot(f.record))
 	for i, e := range f.entries {
 		e.Index = new(uint64(11 + i))
 		if e.Term == nil {
@@ -279,6 +283,55 @@ func TestVotersAfterChange(t *testing.T) {
 		if !slices.Equal(s.Ballot.Voters, c.want) {
 			t.Errorf("after %s, the voters are %x", name, s.Ballot.Voters)
 		}
+	}
+}
+
+// etcdctl 3.4 restores a directory without voters in the log, and with those of the former cluster in the database.
+func TestVotersAfterOldRestore(t *testing.T) {
+	for name, c := range map[string]struct {
+		inDatabase string
+		inFile     []uint64 // nil means that there is no snapshot file
+		want       string
+	}{
+		"onto more members":         {`{"voters":[10]}`, []uint64{0xa, 0xb, 0xc}, "[a b c]"},
+		"a missing file":            {`{"voters":[10]}`, nil, "could not read its voters"},
+		"a file without voters":     {`{"voters":[10]}`, []uint64{}, "could not read its voters"},
+		"a database without voters": {"", []uint64{0xa}, "repeat the restore with etcdutl"},
+	} {
+		f := newEtcdFiles()
+		f.record.Term = new(uint64(restoredTerm))
+		f.record.ConfState = &raftpb.ConfState{} // the wal package no longer writes a record without this field
+		if c.inDatabase != "" {
+			f.buckets["meta"]["confState"] = c.inDatabase
+		}
+		d := f.write(t)
+		if c.inFile != nil {
+			conf := &raftpb.ConfState{Voters: c.inFile}
+			metadata := &raftpb.SnapshotMetadata{Index: f.record.Index, Term: f.record.Term, ConfState: conf}
+			must(t, snap.New(zap.NewNop(), d.path("snap")).SaveSnap(&raftpb.Snapshot{Metadata: metadata}))
+		}
+
+		s, _, err := read(t, d, etcdsnap.Limits{})
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = fmt.Sprintf("%x", s.Ballot.Voters)
+		}
+		if !strings.Contains(got, c.want) {
+			t.Errorf("%s: the swap finds %s, want %s", name, got, c.want)
+		}
+		members, err := d.InspectSnapshot(d.path(database), false)
+		got = fmt.Sprintf("%x, %v", (&membership.Table{Members: members}).Voters(), err)
+		if !strings.Contains(got, c.want) {
+			t.Errorf("%s: the dry run finds %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestMissingLog(t *testing.T) {
+	d := newEtcdFiles().write(t)
+	must(t, os.RemoveAll(d.path(logDir)))
+	if _, err := d.Open(); !strings.Contains(fmt.Sprint(err), "--wal-dir") {
+		t.Errorf("Open returned %v, want a refusal that names --wal-dir", err)
 	}
 }
 
