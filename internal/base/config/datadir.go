@@ -28,7 +28,7 @@ func (c *Config) locateData(dir string) error {
 
 	if _, err := os.Stat(filepath.Join(dir, "format")); err == nil {
 		return usageError("%s contains the files of a member that was started with Pontoon's flags; "+
-			"to use them with etcd's settings, move them to %s", dir, c.DataDir)
+			"to use them with etcd's settings, stop the member and move them to %s", dir, c.DataDir)
 	}
 	return nil
 }

@@ -121,7 +121,8 @@ func (r *run) checkDisk(data *kv.State) {
 	add(&r.Disk, "needed: %s (first %s for a temporary copy of etcd's database, then %s to keep accepting writes)",
 		mib(needed), mib(database), mib(later))
 	add(&r.Disk, "available: %d MiB in %s", free>>20, r.cfg.FlagDataDir())
-	add(&r.Disk, "etcd's files will take up %s until you delete them", mib(database+log))
+	add(&r.Disk, "etcd's files will take up %s; keep them until the swap is complete and you have a new backup",
+		mib(database+log))
 
 	withBackups := later + 2*space.BackupSize(data.Len(), data.Bytes())
 	if fits && free < withBackups && r.cfg.BackupDir == r.cfg.DefaultBackupDir() {
