@@ -4,17 +4,22 @@ package process
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"testing"
 
+	"pontoon/internal/data/codec"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
 
 // A cluster is upgraded to the next version member by member, downgraded, and upgraded again, and no write fails. The
-// next version is the current source with one more command. Its members write this command once all members support it.
+// next version is the current source with one more command, which adds a field to the snapshots. Its members write this
+// command once all members support it.
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
 	before, next := harness.OldBinary(t), harness.EditedBinary(t, nextEdits...)
@@ -47,7 +52,7 @@ func TestUpgrade(t *testing.T) {
 	unchanged()
 	move(before)
 	unchanged()
-	move(next)
+	move(next, "--snapshot-entries", "50")
 	poll.Until(t, "the next level on all members, and a write with the new command", func() bool {
 		writes := false
 		for _, p := range s.Procs {
@@ -59,18 +64,37 @@ func TestUpgrade(t *testing.T) {
 		return writes
 	})
 	l.WaitForWrites(100)
+	poll.Until(t, "member 1 to have only snapshots with the new field", func() bool { return hasOnlyNewSnapshots(s.DataDir(1)) })
 
 	// From now on, the old version cannot start with this data, and reports this before it changes anything.
 	s.Procs[1].Stop()
 	s.Binary = before
 	s.Spawn(1).WantFailure(1, fmt.Sprintf(" level %d; ", st.Level)) // the rest differs between releases
+	for _, command := range [][]string{{"recover"}, {"etcd", "export", "etcd.db"}} {
+		args := append(command, "--data-dir", s.DataDir(1))
+		harness.Run(t, harness.Command(t.TempDir(), nil, before, args...)).WantFailure(1, "install the newer version")
+	}
 	s.Binary = next
 	s.Start(1)
+	if id := s.Procs[1].Status().ID; id != 1 {
+		t.Errorf("after the attempted downgrade, member 1 has the ID %d, want it to keep its ID", id)
+	}
 	l.CheckNoFailures("upgrades")
 	l.Verify()
 	for _, p := range s.Procs {
 		p.Get("leased", "value") // a member that has diverged would refuse
 	}
+}
+
+// hasOnlyNewSnapshots reports whether the current source mistakes all snapshots in a data directory for corrupt ones.
+func hasOnlyNewSnapshots(dir string) bool {
+	disk := storage.Store{Dir: dir}
+	files, err := disk.Snapshots()
+	mayBeOld := func(index uint64) bool {
+		_, _, err := disk.ReadSnapshot(index)
+		return !errors.Is(err, codec.ErrCorrupt)
+	}
+	return err == nil && len(files) > 0 && !slices.ContainsFunc(files, mayBeOld)
 }
 
 // compressHistory creates a lease, and writes enough versions of a key for several compressed blocks. The checksums of
@@ -94,10 +118,23 @@ var nextEdits = []harness.Edit{
 func init() {
 	operations[99] = operations[OpPut]
 	operations[99].level = newestLevel() + 1
+	operations[99].apply = func(s *State, c *Command, index uint64) Result {
+		s.hasNewField = true
+		return operations[OpPut].apply(s, c, index)
+	}
 }
 
 ${0}
 	99: {},`},
+	{File: "../../internal/data/kv/state.go", Before: `(?m)^type State struct \{$`, After: `${0} hasNewField bool`},
+	{File: "../../internal/data/kv/snapshot.go", Before: `s.codeTotals\(c, &retention\)`, After: `${0}
+	if s.hasNewField {
+		c.Bool(&s.hasNewField)
+	}`},
+	{File: "../../internal/data/kv/snapshot.go", Before: `s.codeTotals\(in, &b.retention\)`, After: `${0}
+	if rest := *in; rest.End() != nil {
+		in.Bool(&s.hasNewField)
+	}`},
 	{File: "../../kvstore.go", Before: `(?m)^\tp := proposal.New\(c\)$`, After: `
 	if c.Op == kv.OpPut && s.node.Table().Level() >= (&kv.Command{Op: 99}).Level() {
 		c.Op = 99

@@ -25,7 +25,7 @@ var (
 	// ErrCorrupt reports that the data is damaged or has another format.
 	ErrCorrupt = errors.New("the data is corrupt")
 	// ErrUnknownVersion reports that the data is intact, but written by a newer version of Pontoon.
-	ErrUnknownVersion = errors.New("the data was written by a newer version of Pontoon, which is required to read it")
+	ErrUnknownVersion = errors.New("the data was written by a newer version of Pontoon; install the newer version")
 )
 
 // Coder either encodes or decodes values. The zero Coder is an encoder.

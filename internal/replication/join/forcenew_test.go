@@ -2,6 +2,7 @@ package join
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -82,4 +83,35 @@ func TestReadStoppedNeedsStoppedMajority(t *testing.T) {
 	c.servers[0].Close()
 	_, err = ReadStopped(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
 	must(t, err)
+}
+
+// A snapshot that cannot be decoded is not damage if its level is higher. No command acts on it, even after a retirement.
+func TestNewerDataIsRefused(t *testing.T) {
+	for _, retired := range []bool{false, true} {
+		c := newFakeCluster(t, 3)
+		d := c.open()
+		loaded, err := d.Load()
+		must(t, err)
+		loaded.Snap.Members.ClusterLevel = membership.Level + 1
+		_, err = d.WriteSnapshot(loaded.Snap, loaded.State)
+		must(t, errors.Join(err, d.Close()))
+		disktest.Rewrite(t, d.SnapshotPath(loaded.Snap.Index), func(b []byte) []byte { return append(b, "new"...) })
+		if retired {
+			c.retire()
+		}
+
+		_, startErr := c.start()
+		_, recoverErr := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
+		_, exportErr := ReadStopped(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
+		for name, err := range map[string]error{"start": startErr, "recover": recoverErr, "export": exportErr} {
+			if errors.Is(err, storage.ErrDamaged) || !strings.Contains(fmt.Sprint(err), "install the newer version") {
+				t.Errorf("retired: %t: %s returned %v, want the advice to install the newer version", retired, name, err)
+			}
+		}
+		d = c.open()
+		if _, err := d.Load(); errors.Is(err, storage.ErrRetired) != retired {
+			t.Errorf("afterward, Load returns %v, want a retired member: %t", err, retired)
+		}
+		must(t, d.Close())
+	}
 }

@@ -44,7 +44,7 @@ func ReadStopped(ctx context.Context, dataDir string, id uint64, log *zap.Logger
 	}
 
 	table := loaded.TableAt(math.MaxUint64)
-	if err := CheckLevel(membership.Level, table); err != nil {
+	if err := storage.CheckLevel(membership.Level, table); err != nil {
 		return nil, err
 	}
 	running, err := runningMembers(ctx, dir, table, log)

@@ -7,6 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/codec"
 )
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
@@ -68,4 +71,29 @@ func (s *Store) recordFormat() error {
 		return dataDirError(s.Dir, err)
 	}
 	return nil
+}
+
+// CheckLevel returns an error that wraps ErrRefused if the cluster uses a higher feature level than level, which this
+// member supports.
+func CheckLevel(level int, table *membership.Table) error {
+	if table.ClusterLevel <= level {
+		return nil
+	}
+	return fmt.Errorf("%w: the cluster uses level %d, but this member supports only level %d; "+
+		"install the newer version of Pontoon that the cluster has used, and run it without --max-level",
+		ErrRefused, table.Level(), level)
+}
+
+// CheckNotNewer returns an error that wraps ErrRefused if the files need a newer version of Pontoon. A field that this
+// version does not know looks like damage, so call CheckNotNewer before acting on ErrDamaged or ErrRetired. It changes
+// nothing, and relies only on data with valid checksums, so damage cannot look like a newer version.
+func (s *Store) CheckNotNewer() error {
+	loaded, err := s.salvage(headerOnly)
+	switch {
+	case errors.Is(err, codec.ErrUnknownVersion):
+		return fmt.Errorf("%w: %w", ErrRefused, err)
+	case loaded == nil: // nothing shows the level
+		return nil
+	}
+	return CheckLevel(membership.Level, loaded.Table())
 }

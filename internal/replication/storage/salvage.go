@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/data/codec"
 	"pontoon/internal/data/kv"
 )
 
@@ -18,6 +19,9 @@ import (
 // files of its predecessor. It changes nothing. The result may lack acknowledged writes, so a member must not start
 // from it.
 func (s *Store) Salvage() (*Loaded, error) {
+	if err := s.CheckNotNewer(); err != nil {
+		return nil, err
+	}
 	loaded, incomplete := s.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
 		return nil, damaged("%w", incomplete)
@@ -37,10 +41,7 @@ func (s *Store) Salvage() (*Loaded, error) {
 // SalvageTable returns the member table that Salvage would find, without reading the data. The table may be outdated,
 // and is empty if none is found.
 func (s *Store) SalvageTable() *membership.Table {
-	loaded, _ := s.salvage(func(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
-		h, err := from.SnapshotHeader(index)
-		return h, nil, err
-	})
+	loaded, _ := s.salvage(headerOnly)
 	if loaded == nil {
 		return &membership.Table{}
 	}
@@ -49,6 +50,12 @@ func (s *Store) SalvageTable() *membership.Table {
 
 // snapshotReader reads the snapshot of the entry at index.
 type snapshotReader func(from *Store, index uint64) (SnapshotHeader, *kv.State, error)
+
+// headerOnly is a snapshotReader that returns no data.
+func headerOnly(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
+	h, err := from.SnapshotHeader(index)
+	return h, nil, err
+}
 
 // salvage returns nil if read accepts no snapshot. Unlike Load, it also uses snapshots that the log does not record,
 // because that record may be lost. Every snapshot contains only committed entries.
@@ -61,7 +68,7 @@ func (s *Store) salvage(read snapshotReader) (loaded *Loaded, incomplete error) 
 		}
 		for _, index := range slices.Backward(files) {
 			header, state, err := read(from, index)
-			if isEnvironmentError(err) {
+			if isEnvironmentError(err) || errors.Is(err, codec.ErrUnknownVersion) {
 				return nil, err
 			}
 			if err == nil {

@@ -9,7 +9,6 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/storage"
 )
 
@@ -35,7 +34,7 @@ func (w *world) chooseVersion(m *member, r *storage.Loaded) {
 	if w.prof.versions && !w.healed && w.versions.Chance(0.4) {
 		m.level = 1 + w.versions.IntN(newestLevel)
 	}
-	if r.Snap.Index > 0 && join.CheckLevel(m.level, r.Table()) != nil {
+	if r.Snap.Index > 0 && storage.CheckLevel(m.level, r.Table()) != nil {
 		w.cover.Hit("level/refused")
 		m.level = r.Table().Level()
 	}
