@@ -167,6 +167,12 @@ func TestEtcdGuide(t *testing.T) {
 	users := s.section("etcd", "Add users and enable authentication")[0]
 	s.do(regexp.MustCompile(`user add \w+`).ReplaceAllString(users, "$0:password")) // instead of the prompt
 	s.do("etcdctl --user web:password put web/greeting hello # → …OK")
+
+	for _, step := range s.section("etcd", "Reset a lost root password") {
+		s.runOn(1, strings.Replace(step, "passwd root", "passwd root --interactive=false <<END\nnew\nEND", 1))
+	}
+	s.do("etcdctl --user root:new user list # → …root…")
+	s.runOn(1, "grep -r reset /etc/default || find /var/lib -name root.key | wc -l # → 0")
 }
 
 // TestSwapGuide swaps the only member of an etcd cluster, and goes back. tests/etcd covers larger clusters.

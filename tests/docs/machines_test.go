@@ -61,7 +61,7 @@ func TestRunbook(t *testing.T) {
 
 	s.Kill(2, 3)
 	s.runOn(1, s.block("pontoon recover --data-dir"))
-	s.runOn(3, s.block("mv /var/lib/pontoon")) // it returns with its data
+	s.runOn(3, s.block("/var/lib/pontoon.old")) // it returns with its data
 	s.replace(2)
 
 	s.storeBackupsOffSite()
@@ -139,6 +139,27 @@ func TestStandby(t *testing.T) {
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.4:9121/web/greeting # → hello`)
 	s.resetDisk(1)
 	s.join(1, s.operator.run("pontoon members add https://10.0.0.1:12379"))
+}
+
+// A downgrade through a backup keeps the keys, the tokens and the old directories. TestUpgrade covers real differences
+// between the versions.
+func TestDowngradeGuide(t *testing.T) {
+	t.Parallel()
+	s := newMachines(t, 3)
+	s.run("go build", "cat > pontoon.env")
+	s.replace(1, 2, 3)
+	s.awaitHealthy(s.block("pontoon status"))
+	s.run("token create web")
+	s.do("cp pontoon pontoon-older")
+
+	steps := s.section("runbook", "Go back after the level has risen")
+	s.do(steps[0])
+	s.runOnEach(steps[1])
+	s.start(1, 2, 3)
+	s.WaitReady(1, 2, 3)
+	s.do(steps[2])
+	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
+	s.runOnEach("ls /var/lib/pontoon.newer.* # → …wal")
 }
 
 // join installs and starts a machine with the flags that pontoon members add has printed.
