@@ -57,9 +57,9 @@ sweep: ## damage every bit of a member's files, and start from what a power loss
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
 	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
-sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/contributing/verification.md
+sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'
 	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/recovery
-	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/contributing/verification.md
+	go test -run 'TestSim$$' -timeout 0 . $(SIM)
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost
 	go test -v -timeout 20m -tags long -run '^(TestOverload|TestDescriptors)$$' ./tests/stress -overload.full
@@ -94,7 +94,7 @@ module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)
 
-compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 20 minutes; RUN selects tests
+compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 25 minutes; RUN selects tests
 	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
 
 ci: ## everything a commit has to pass

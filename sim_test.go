@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 	"testing/cryptotest"
@@ -37,7 +36,6 @@ var (
 	simDuration = flag.Duration("sim.duration", 0, "TestSim: run seeds for this long, instead of the default ones")
 	simTrace    = flag.String("sim.trace", "", "TestSim: \"all\" prints the whole trace")
 	simStop     = flag.Int("sim.stop", 20, "TestSim: stop after this number of failures")
-	simLedger   = flag.String("sim.ledger", "", "TestSim: append a row about this run to this file")
 )
 
 // simSeeds returns the number of seeds that TestSim runs without flags. In the largest number, every situation of
@@ -76,15 +74,17 @@ func report(t *testing.T, res simulation.Result) {
 //
 //	go test -run 'TestSim$' -sim.seed=17 .                     shows why seed 17 fails, and the end of its trace
 //	go test -run 'TestSim$' -sim.seed=17 -sim.trace=all . | less
-//	make sim SIM='-sim.duration=8h -sim.seed=1000000'          runs overnight, and adds a row to
-//	                                                           docs/contributing/verification.md
+//	make sim SIM='-sim.duration=8h -sim.seed=1000000'          runs overnight
 func TestSim(t *testing.T) {
 	start := time.Now()
-	run := engine.Run{When: start, First: max(*simSeed, 1)}
+	first := max(*simSeed, 1)
+	var last uint64
+	var failures int
+	var virtual time.Duration
 	more := func(seed uint64) bool {
 		switch {
 		case *simDuration > 0:
-			return time.Since(start) < *simDuration && len(run.Failures) < *simStop
+			return time.Since(start) < *simDuration && failures < *simStop
 		case *simSeed > 0:
 			return seed == *simSeed
 		}
@@ -95,23 +95,23 @@ func TestSim(t *testing.T) {
 		all = os.Stdout
 	}
 	cover := engine.Cover{}
-	for seed := run.First; more(seed); seed++ {
+	for seed := first; more(seed); seed++ {
 		res := simulate(t, seed, all)
 		cover.Add(res.Cover)
-		run.Virtual += res.Virtual
-		run.Last = seed
+		virtual += res.Virtual
+		last = seed
 		if res.Failure != "" {
-			run.Failures = append(run.Failures, seed)
+			failures++
 			report(t, res)
 			if *simDuration > 0 {
 				fmt.Printf("seed %d fails: %s\n", seed, res.Failure) // go test shows the report only at the end
 			}
 		}
 	}
-	run.Wall = time.Since(start)
+	wall := time.Since(start)
 	speed := fmt.Sprintf("seeds %d to %d: %.2f virtual hours in %v, %.2f virtual hours a minute, %d failures",
-		run.First, run.Last, run.Virtual.Hours(), run.Wall.Round(time.Second/10),
-		run.Virtual.Hours()/run.Wall.Minutes(), len(run.Failures))
+		first, last, virtual.Hours(), wall.Round(time.Second/10),
+		virtual.Hours()/wall.Minutes(), failures)
 	t.Log(speed)
 	if *simDuration > 0 {
 		fmt.Println(speed) // go test shows the log of a test only if it fails
@@ -121,27 +121,12 @@ func TestSim(t *testing.T) {
 			t.Logf("%8d %s", cover[m], m)
 		}
 	}
-	if *simLedger != "" {
-		run.Commit = simCommit()
-		if err := run.Append(*simLedger); err != nil {
-			t.Error(err)
-		}
-	}
-	if run.First > 1 || run.Last < 300 {
+	if first > 1 || last < 300 {
 		return
 	}
 	if missing := cover.Missing(simulation.Markers()); len(missing) > 0 {
 		t.Errorf("situations that did not occur: %s", strings.Join(missing, ", "))
 	}
-}
-
-// simCommit returns the commit that is being tested.
-func simCommit() string {
-	out, err := exec.Command("git", "rev-parse", "--short", "HEAD").Output()
-	if err != nil {
-		return "unknown"
-	}
-	return strings.TrimSpace(string(out))
 }
 
 // TestSimReplays checks that two runs of a seed have the same events.

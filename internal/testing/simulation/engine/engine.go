@@ -7,7 +7,6 @@
 //   - [Log] is a file of records, and what remains of it after a crash.
 //   - [Trace] hashes all events, so that two runs can be compared, and keeps the last ones.
 //   - [Cover] counts the situations that occurred.
-//   - [Run] is the result of a range of seeds, for a list in a file.
 //
 // An example:
 //

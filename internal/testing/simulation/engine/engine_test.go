@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -227,30 +225,5 @@ func TestCover(t *testing.T) {
 	}
 	if c["b"] != 2 || !slices.Equal(c.Names(), []string{"a", "b", "c"}) {
 		t.Errorf("the counts are %v with the names %v, want 2 for b and the names [a b c]", c, c.Names())
-	}
-}
-
-func TestLedger(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "ledger.md")
-	run := Run{When: time.Unix(0, 0), Commit: "abc", First: 1, Last: 9, Virtual: 90 * time.Minute, Wall: 61500 * ms}
-	if err := run.Append(path); err != nil {
-		t.Fatal(err)
-	}
-	run.Failures = []uint64{3, 4}
-	if err := run.Append(path); err != nil {
-		t.Fatal(err)
-	}
-	got, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := ledgerHead +
-		"| 1970-01-01 00:00 | abc | 1 to 9 | 1.5 | 1m2s | none |\n" +
-		"| 1970-01-01 00:00 | abc | 1 to 9 | 1.5 | 1m2s | [3 4] |\n"
-	if string(got) != want {
-		t.Errorf("got\n%s", got)
-	}
-	if err := run.Append(filepath.Join(path, "below a file")); err == nil {
-		t.Error("no error")
 	}
 }
