@@ -93,6 +93,7 @@ func TestConsoleImportRefusals(t *testing.T) {
 	} {
 		b.preview(content)
 		b.waitForText("#ask", want)
+		b.waitFor(`document.querySelector('#ask').contains(document.activeElement)`)
 		b.click("#ask .bar button:only-child", "Close")
 	}
 	member.Get("k", "old")

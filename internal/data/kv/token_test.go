@@ -396,3 +396,25 @@ func TestReplacedRightsApplyToLeasesAndQuota(t *testing.T) {
 		}
 	}
 }
+
+// A token shows its remaining time, without the time by which the clock may lag.
+func TestTokenRemaining(t *testing.T) {
+	s := NewState()
+	advanceTo := func(clock time.Duration) Command {
+		return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock.Milliseconds(), Seen: 1}}
+	}
+	for i, step := range []struct {
+		command Command
+		want    time.Duration
+	}{
+		{Command{Op: OpCreateToken, Token: &Token{Name: "app", TTL: time.Hour}}, time.Hour},
+		{advanceTo(time.Minute), time.Hour - 10*time.Second},
+		{advanceTo(time.Hour), time.Minute},
+		{Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: [32]byte{1}}}, time.Hour},
+	} {
+		apply(t, s, step.command)
+		if got, _ := s.Token("app"); got.Remaining != step.want {
+			t.Errorf("after step %d, %v remain, want %v", i, got.Remaining, step.want)
+		}
+	}
+}

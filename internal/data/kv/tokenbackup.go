@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"cmp"
 	"slices"
 
 	"pontoon/internal/data/codec"
@@ -42,13 +41,6 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 // SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
 // all rights. now is the wall-clock time.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
-	wall := func(deadline int64) int64 {
-		if deadline <= 0 { // it is waiting for a clock advance, or there is none
-			return now - deadline
-		}
-		return now + deadline - s.clock - MaxLag(deadline-s.clock) // early rather than late
-	}
-
 	for _, t := range s.tokens.byName.Values() {
 		if !r.Includes(&t.Rights) {
 			continue
@@ -57,13 +49,12 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 			continue
 		}
 
-		deadline := cmp.Or(t.deadline, -t.TTL.Milliseconds()) // a token that has not started has its whole TTL left
 		saved := SavedToken{
 			Token:    t.Token,
-			Expires:  wall(deadline),
+			Expires:  now + s.timeLeft(t.expiry()),
 			Disabled: !s.tokens.required,
 		}
-		saved.PreviousUntil = wall(t.PreviousUntil)
+		saved.PreviousUntil = now + s.timeLeft(t.PreviousUntil)
 
 		var out codec.Coder
 		saved.code(&out)

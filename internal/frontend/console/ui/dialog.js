@@ -17,10 +17,18 @@ export function ask(question, content, ...actions) {
   const dialog = $('ask');
   dialog.replaceChildren(form);
   dialog.returnValue = '';
-  if (!dialog.open) dialog.showModal();
+  if (dialog.open) focusTitle();
+  else dialog.showModal();
   return new Promise(resolve => {
     dialog.onclose = () => resolve(dialog.returnValue);
   });
+}
+
+// focusTitle keeps the focus in a dialog whose content was replaced. A button would not do: a key press that was meant
+// for the previous content could confirm the new one.
+function focusTitle() {
+  $('ask-title').tabIndex = -1;
+  $('ask-title').focus();
 }
 
 // actionButtons returns a button for each action. It adds a button that closes the dialog, unless an action such as

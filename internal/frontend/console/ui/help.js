@@ -3,14 +3,14 @@
 import {copyButton} from './dialog.js';
 import {$, curlExample, currentMember, el, getJSON, keyText, memberURL, setText} from './lib.js';
 import {clientURLs} from './members.js';
-import {exampleKey, rights} from './rights.js';
+import {describeToken, exampleKey} from './rights.js';
 
 const usesTLS = location.protocol === 'https:';
 
 // openHelp opens the help dialog with an example for curl, and then loads the client programs.
 export async function openHelp() {
   const token = sessionStorage.getItem('token');
-  const login = token ? `, logged in with the token ${rights.name}` : '';
+  const login = token ? `, logged in with the token ${describeToken()}` : '';
   setText($('version'), `Pontoon ${currentMember.status?.version || ''}${login}`);
   $('log-out').hidden = !token;
   $('credentials').hidden = !token && !usesTLS;

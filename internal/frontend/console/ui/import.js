@@ -41,7 +41,7 @@ async function loadPlan(file) {
   try {
     return await getJSON(`/v1/undo?${request}&dry_run=true`, {method: 'POST', body: file, signal: null});
   } catch (error) {
-    const advice = 'Decompress a compressed file first. For an encrypted backup or more options, use pontoon restore.';
+    const advice = 'The file must be a complete export. For an encrypted backup or more options, use pontoon restore.';
     await ask(title, [warning(`Nothing was imported: ${error.message}.`), el('p', {}, advice)]);
     return null;
   }

@@ -1,6 +1,6 @@
 // What this page's token may do (GET /v1/whoami).
 
-import {getJSON, keyText, toKey} from './lib.js';
+import {formatDuration, getJSON, keyText, toKey} from './lib.js';
 
 const maxListedPrefixes = 3;
 
@@ -16,12 +16,28 @@ export const rights = {
 // if the token can read all keys.
 export let scopes = [''];
 
+let expiresAt; // in Unix milliseconds; undefined if the token does not expire
+
 // loadRights reads the token's rights, and updates rights and scopes.
 export async function loadRights() {
-  Object.assign(rights, await getJSON('/v1/whoami'));
+  const token = await getJSON('/v1/whoami');
+  Object.assign(rights, token);
+  expiresAt = token.remaining && Date.now() + 1000 * parseSeconds(token.remaining);
   const prefixes = [...new Set(rights.grants.map(grant => toKey(grant.prefix)))].sort();
   const isInsideAnother = prefix => prefixes.some(other => other !== prefix && prefix.startsWith(other));
   scopes = prefixes.filter(prefix => !isInsideAnother(prefix));
+}
+
+// parseSeconds converts a duration such as "1h2m3.5s". A duration below a second counts as zero.
+function parseSeconds(duration) {
+  const [, hours = 0, minutes = 0, seconds = 0] = duration.match(/^(?:(\d+)h)?(?:(\d+)m)?([\d.]+)s$/) ?? [];
+  return 3600 * hours + 60 * minutes + Number(seconds);
+}
+
+// describeToken returns the token's name, and when it expires.
+export function describeToken() {
+  if (!expiresAt) return rights.name;
+  return `${rights.name}, which expires in ${formatDuration((expiresAt - Date.now()) / 1000)}`;
 }
 
 // scopeOf returns the scope that contains a key, or undefined if the token cannot read the key.
