@@ -1,6 +1,7 @@
 package process
 
 import (
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -145,5 +146,34 @@ func TestPrintedTokensWork(t *testing.T) {
 	} {
 		env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL, "PONTOON_TOKEN=" + run(0, "", args...).Stdout()}
 		harness.Launch(t, s.Dir, env, "ls", "app/").WantExit(0)
+	}
+}
+
+// The Go client rounds TTLs up to whole milliseconds, but does not turn an invalid TTL into a valid one, or into none.
+func TestClientRoundsTTLs(t *testing.T) {
+	t.Parallel()
+	_, c := startWithClient(t)
+	ctx := t.Context()
+	const most = 365 * 24 * time.Hour
+	for ttl, valid := range map[time.Duration]bool{most - 1: true, most + 1: false, -1: false, math.MaxInt64: false} {
+		_, putErr := c.Put(ctx, "k", nil, &client.WriteOptions{TTL: ttl})
+		_, txnErr := c.Txn(ctx, client.Txn{Then: []client.Op{{Put: "k", TTL: ttl}}})
+		_, leaseErr := c.Lease(ctx, ttl)
+		for call, err := range map[string]error{"Put": putErr, "Txn": txnErr, "Lease": leaseErr} {
+			if (err == nil) != valid {
+				t.Errorf("%s with a TTL of %v returned %v, want success: %t", call, ttl, err, valid)
+			}
+		}
+	}
+}
+
+func TestTokenListShowsExpiry(t *testing.T) {
+	t.Parallel()
+	run := commandsFor(t, harness.StartCluster(t, 1).Procs[1])
+	admin := run(0, "", "token", "create", "admin", "--write", "", "--cluster", "--tokens").Stdout()
+	run(0, "", "token", "create", "app", "--ttl", "30d", "--token", admin)
+	list := run(0, "", "token", "list", "--token", admin).Stdout()
+	if strings.Count(list, "expires") != 1 || !strings.Contains(list, "no rights, expires in 30 days") {
+		t.Errorf("pontoon token list printed %q, want only app to expire, in 30 days", list)
 	}
 }

@@ -5,6 +5,7 @@ package docs
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"pontoon/tests/internal/harness"
@@ -37,5 +38,24 @@ func TestGitRecipe(t *testing.T) {
 		for _, v := range harness.AwkwardValues {
 			s.Procs[1].WantValue("settings/", v)
 		}
+	}
+}
+
+// The job queue in the shell does not delete a job that has reused the key of the running one.
+func TestQueueRecipe(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "curl", "jq")
+	s := harness.StartCluster(t, 1)
+	member := s.Procs[1]
+	work := harness.Submatches(`(?ms)^(work\(\) \{.*?^\}\n)`, harness.ReadFile(t, "../../docs/recipes.md"))[0]
+	work = strings.ReplaceAll(work, "127.0.0.1:12380", member.URL)
+	reusing := strings.Replace(work, `echo "sending`, `pontoon put $0 new; echo "sending`, 1)
+	member.Put("queue/a?b", "old")
+
+	env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
+	p := harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-c", reusing+"work\n"+work+"work; work"))
+	p.WantExit(0)
+	if got, want := p.Stdout(), "sending mail old\nsending mail new\n"; got != want {
+		t.Errorf("three runs of the worker printed %q, want %q", got, want)
 	}
 }
