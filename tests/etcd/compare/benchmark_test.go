@@ -22,6 +22,9 @@ func (c *cluster) benchmark(members []*member, format string, values ...any) ben
 	c.Helper()
 	args := strings.Fields(fmt.Sprintf(format, values...))
 	args = append(args, "--endpoints="+strings.Join(addresses(members), ","))
+	if file := c.certificate; file != "" {
+		args = append(args, "--cert="+file, "--key="+c.key, "--cacert="+file)
+	}
 	cmd := exec.Command(c.tool("go.etcd.io/etcd/v3/tools/benchmark"), args...)
 	return benchmark{pontoontest.Run(c.T, cmd), c}
 }

@@ -36,13 +36,16 @@ type row struct {
 // table has the rows in the order of their first results.
 var table []*row
 
+// backupCost is not part of the table, because etcd writes no backups by itself.
+var backupCost = row{unit: "s", results: map[store][]float64{}}
+
 func TestMain(m *testing.M) {
 	m.Run() // sets the exit code
 	fmt.Printf("\netcd %s and Pontoon at commit %s:\n\n| | etcd | Pontoon |\n|---|---|---|\n", version.Version, commit())
 	for _, r := range table {
 		fmt.Println(r)
 	}
-	fmt.Println()
+	fmt.Printf("\nCPU time for one of Pontoon's backups of 128 MiB: %s\n\n", backupCost.cell(pontoon))
 }
 
 func commit() string {

@@ -182,6 +182,8 @@ func TestSmallStore(t *testing.T) {
 	})
 }
 
+// Each step starts with idle members, and its CPU time counts until they are idle again. So a step includes the
+// background work that it causes, and no other.
 func TestLargeStore(t *testing.T) {
 	const (
 		valueBytes = 4 << 10
@@ -192,23 +194,55 @@ func TestLargeStore(t *testing.T) {
 		m := c.members[0]
 		peakMemory := c.trackMemory(m)
 		c.writeAll(keys, valueBytes)
+		c.awaitIdle()
+		if c.store == pontoon {
+			c.measureBackup()
+		}
 
 		before := cpuSeconds(m)
 		c.writeAll(keys, valueBytes)
-		c.report("128 MiB of data: CPU time for updates", cpuSeconds(m)-before, "s")
-		c.report("128 MiB of data: peak memory without the page cache", peakMemory(), "MiB")
+		peak := peakMemory()
+		c.report("128 MiB of data: CPU time for updates", c.awaitIdle()-before, "s")
+		c.report("128 MiB of data: peak memory without the page cache", peak, "MiB")
 		m.listAll() // etcd's data is resident only once it has been read
 		c.report("128 MiB of data: peak resident memory after a list", float64(m.memory().VmHWM)/mebibyte, "MiB")
 
+		c.awaitIdle()
 		m.Kill()
 		m.launch()
 		m.waitReady()
-		c.report("128 MiB of data: CPU time for a restart", cpuSeconds(m), "s")
+		c.report("128 MiB of data: CPU time for a restart", c.awaitIdle(), "s")
 
 		before = cpuSeconds(m)
 		c.report("128 MiB of data: time to add and promote a learner", c.addVoter().Seconds(), "s")
-		c.report("128 MiB of data: CPU time to add a member", cpuSeconds(c.members...)-before, "s")
+		c.report("128 MiB of data: CPU time to add a member", c.awaitIdle()-before, "s")
+		c.wantNoBackup()
 	})
+}
+
+const backupWritten = "backup written"
+
+// measureBackup waits for the first backup of an idle Pontoon member, which begins a minute after the member's start.
+func (c *cluster) measureBackup() {
+	c.wantNoBackup()
+	var seconds float64
+	for deadline := time.Now().Add(3 * time.Minute); !c.members[0].Logged(backupWritten); {
+		if time.Now().After(deadline) {
+			c.Fatal("timed out waiting for the first backup")
+		}
+		seconds += c.busySecond()
+	}
+	backupCost.results[pontoon] = append(backupCost.results[pontoon], seconds)
+	c.awaitIdle()
+}
+
+func (c *cluster) wantNoBackup() {
+	c.Helper()
+	for _, m := range c.members {
+		if m.Logged(backupWritten) {
+			c.Fatalf("member %d has written a backup during another step, want none; is the machine busy?", m.id)
+		}
+	}
 }
 
 // listAll reads all keys, in pages of 500.

@@ -21,6 +21,33 @@ func cpuSeconds(members ...*member) (sum float64) {
 	return sum
 }
 
+// busySecond lets a second pass, and returns the CPU seconds that all members have used, or zero if they were idle.
+func (c *cluster) busySecond() float64 {
+	const idle = 0.05 // heartbeats and timers use less
+	before := cpuSeconds(c.members...)
+	time.Sleep(time.Second)
+	if used := cpuSeconds(c.members...) - before; used > idle {
+		return used
+	}
+	return 0
+}
+
+// awaitIdle waits until the members have been idle for longer than a pause for the disk. It returns the CPU time that
+// they had used when they became idle.
+func (c *cluster) awaitIdle() (seconds float64) {
+	c.Helper()
+	c.waitLong("the members to be idle", func() bool {
+		seconds = cpuSeconds(c.members...)
+		for range 3 {
+			if c.busySecond() > 0 {
+				return false
+			}
+		}
+		return true
+	})
+	return seconds
+}
+
 func (m *member) proc() procfs.Proc {
 	proc, err := procfs.NewProc(m.PID())
 	harness.Must(m.cluster, err)
