@@ -45,6 +45,18 @@ jobs:
       - run: sudo --preserve-env=GOCACHE,GOMODCACHE,STATICCHECK_CACHE env "PATH=$PATH" .ci/run
       - run: sudo chown -R "$USER" /tmp/go # so that the cache can be saved
 
+  macos: # .ci/run needs Linux, so this job runs only the README's tests
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+      - run: go test ./...
+
   long:
     name: ${{ matrix.step }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
