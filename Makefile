@@ -57,7 +57,7 @@ sweep: ## damage every bit of a member's files, and start from what a power loss
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
 	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
-sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'
+sim: ## run the large recovery searches, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'
 	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/recovery
 	go test -run 'TestSim$$' -timeout 0 . $(SIM)
 
@@ -67,7 +67,7 @@ overload: ## attack a process with thousands of connections, for minutes, and pr
 attack: ## attack a member with little memory for DURATION (10m), as root; SEED repeats a run
 	go test -v -timeout 0 -tags long -run '^TestAttack$$' ./tests/stress -attack.duration $(DURATION) -attack.seed $(SEED)
 
-clients: ## run random mixes of prompt, slow and frozen clients for DURATION (10m); SEED is the first one
+clients: ## run random mixes of prompt, slow and frozen clients for DURATION (10m); SEED is the first seed
 	go test -v -count=1 -timeout 0 -tags long -run '^TestRandomClients$$' ./internal/frontend/etcdapi -clients.duration $(DURATION) -clients.seed $(SEED)
 
 bench: ## run the benchmarks BENCH (all) in PKG

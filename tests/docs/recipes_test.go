@@ -41,7 +41,7 @@ func TestGitRecipe(t *testing.T) {
 	}
 }
 
-// The job queue in the shell does not delete a job that has reused the key of the running one.
+// The shell job queue does not delete a job that has reused the key of the running one.
 func TestQueueRecipe(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "curl", "jq")

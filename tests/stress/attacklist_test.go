@@ -262,7 +262,7 @@ func (a *attackers) requestFlood(i int, c net.Conn) error {
 
 // HTTP/2.
 
-// The kind of frame and the flag that package conns does not need.
+// A frame kind and a flag that package conns does not need.
 const (
 	framePing = 6
 	flagAck   = 1
@@ -375,8 +375,8 @@ var canceledLists = attack{
 	intruderConns: 24,
 }
 
-// cancelUnreadList requests 60 MiB, stops reading when they begin to arrive, and cancels the call. gRPC's blocked writer
-// then keeps the response of a call that has ended.
+// cancelUnreadList requests 60 MiB, stops reading when the data begins to arrive, and cancels the call. gRPC's blocked
+// writer then keeps the response of a call that has ended.
 func (a *attackers) cancelUnreadList(_ int, c net.Conn) error {
 	const gib = "\x40\x00\x00\x00"
 	const readLargeValues = "\x12\x16\x0a\x14" + "\x0a\x08a/large/" + "\x12\x08a/large0" // an operation of a Txn

@@ -397,7 +397,7 @@ func TestReplacedRightsApplyToLeasesAndQuota(t *testing.T) {
 	}
 }
 
-// A token shows its remaining time, without the time by which the clock may lag.
+// A token shows its remaining time, minus the time by which the clock may lag.
 func TestTokenRemaining(t *testing.T) {
 	s := NewState()
 	advanceTo := func(clock time.Duration) Command {

@@ -63,16 +63,16 @@ type rpcConn struct {
 		calls    map[uint32]*openCall  // by stream
 		used     int64                 // bytes of memory that the calls use
 		reserved int64                 // the part of used that is reserved in budget
-		budget   share                 // only the reading goroutine changes it, so that goroutine needs no lock to read it
+		budget   share                 // only the reading goroutine changes it, and so needs no lock to read it
 		unsent   map[outboxKey]*outbox // includes ended calls whose responses gRPC has not freed
 
-		// These fields tell whether the client reads the unsent responses; see observe.
+		// These fields show whether the client is reading the unsent responses; see observe.
 		observed bool           // the connection is in Server.sending
 		progress conns.Progress // since unsent was last empty
 		dataEnd  int64          // conns.Conn.Written after the last data frame
 		written  int64          // conns.Conn.Written at the last step of the clock
 
-		// These fields tell whether the calls are idle.
+		// These fields show whether the calls are idle.
 		activeAt int64 // Server.clock when a call last began or ended, a unary handler returned, or data was sent
 		working  int   // running unary handlers
 
@@ -150,9 +150,9 @@ func (c *rpcConn) Read(p []byte) (int, error) {
 
 var errInvalidFrame = errors.New("the client has violated the HTTP/2 protocol")
 
-// checkFrame ends the connection if a call begins on a stream that is not new (RFC 9113, section 5.1.1). gRPC may accept
-// such a call although it is about to reset the stream for an earlier frame. The call would then seem to have ended, and
-// could use memory that is not reserved.
+// checkFrame ends the connection if a call begins on a stream that is not new (RFC 9113, section 5.1.1). gRPC may
+// accept such a call even though it is about to reset the stream for an earlier frame. The call would then seem to have
+// ended, and could use memory that is not reserved.
 func (c *rpcConn) checkFrame(f conns.Frame) {
 	if f.Kind == conns.FrameHeaders && f.Stream <= c.highest {
 		c.invalid = true
@@ -255,7 +255,8 @@ func (c *rpcConn) sent(f conns.Frame) {
 	}
 }
 
-// sentData records that the last write had data of a stream, and used n more bytes of its window. The caller holds c.mu.
+// sentData records that the last write contained data for a stream, and used n more bytes of its window. The caller
+// holds c.mu.
 func (c *rpcConn) sentData(stream uint32, n int64) {
 	c.mu.dataEnd = c.client.Written()
 	if call, open := c.mu.calls[stream]; open {

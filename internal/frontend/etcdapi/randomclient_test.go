@@ -30,7 +30,7 @@ import (
 	"pontoon/internal/base/wait"
 )
 
-// This file has the clients of TestRandomClients.
+// This file contains the clients of TestRandomClients.
 
 // Values of randomClient.protocol.
 const (
@@ -50,7 +50,7 @@ const (
 )
 
 const (
-	slowRate     = 1 << 20   // bytes per second and connection; far above the minimum
+	slowRate     = 1 << 20   // bytes per second per connection; far above the minimum
 	socketBuffer = 128 << 10 // bytes
 )
 
@@ -250,14 +250,14 @@ func (c *randomClient) startOf(call randomCall) int64 {
 	return max(c.s.Changes().Revision()+call.offset, 1)
 }
 
-// watchPosition is how far a watch has come.
+// watchPosition is how far a watch has progressed.
 type watchPosition struct {
 	next int64 // The first revision that is still needed. Zero means the one after the watch is created.
 	live bool  // The watch needed no history when it was created.
 }
 
-// watch follows a key until after the load. It resumes where the HTTP API asks for it, and starts over if it has
-// needed a part of the history that is gone.
+// watch follows a key until after the load. It resumes when the HTTP API tells it to, and starts over if it
+// needs a part of the history that is gone.
 func (c *randomClient) watch(ctx context.Context, call randomCall) error {
 	at := watchPosition{next: c.startOf(call)}
 	for {
@@ -280,7 +280,7 @@ func (c *randomClient) watch(ctx context.Context, call randomCall) error {
 	}
 }
 
-// follow reads one stream of a watch, and checks that it has each change once and in order.
+// follow reads one stream of a watch, and checks that it delivers each change once and in order.
 func (c *randomClient) follow(ctx context.Context, call randomCall, at *watchPosition) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -416,7 +416,7 @@ func (c *randomClient) openHTTP(ctx context.Context, target string) (receiver, e
 	}, nil
 }
 
-// send returns a response with the status 200, whose body is closed when ctx ends.
+// send returns a response with status 200, whose body is closed when ctx ends.
 func (c *randomClient) send(ctx context.Context, method, target, body string) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://"+target, strings.NewReader(body))
 	if err != nil {

@@ -50,7 +50,7 @@ func replyTo(ctx context.Context, m proto.Message, n int, from share) *reply {
 type outbox struct {
 	outboxKey
 	bytes      int64 // Zero means that the outbox has been released, and is never used again.
-	endedSteps int   // since the call has ended; see rpcConn.observe
+	endedSteps int   // steps since the call ended; see rpcConn.observe
 }
 
 type outboxKey struct {

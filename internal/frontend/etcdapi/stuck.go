@@ -17,10 +17,10 @@ import (
 // The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
 // only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
 
-// Steps of the clock, in addition to those that package conns defines for all APIs.
+// Durations in clock steps, in addition to those that package conns defines for all APIs.
 const (
-	idleSteps  = 10 // after which calls without unsent responses count as idle
-	dropSteps  = 10 // after which gRPC has dropped the responses of an ended call, unless a write is blocked
+	idleSteps  = 10 // steps until calls without unsent responses count as idle
+	dropSteps  = 10 // steps until gRPC has dropped an ended call's responses, unless a write is blocked
 	finalSteps = 2  // the last of conns.UnreadSteps, which count only if the member can receive window updates
 )
 
@@ -73,7 +73,7 @@ func (c *rpcConn) observe() {
 
 // observeStreams counts a step for each stream that is waiting only for its client: the client has received the whole
 // window, and has not extended it. The time since a stream's last frame would not show this. On a slow link, a stream
-// waits long for its turn, and its frames then wait in the kernel behind those of other streams.
+// waits a long time for its turn, and its frames then wait in the kernel behind those of other streams.
 //
 // While a write is blocked, the member does not read either (see conns.Conn.Read), so it may not have seen a window
 // update yet. The caller holds c.mu.
@@ -91,7 +91,8 @@ func (c *rpcConn) observeStreams(delivered int64, blocked bool) {
 
 // releaseDropped releases the reservations of responses that gRPC has dropped without calling Free. That happens if a
 // stream is reset just before its response is queued. The response stays in memory until gRPC's writer has taken it
-// from the queue, and only a write can block the writer. So the caller, which holds c.mu, skips the steps during writes.
+// from the queue, and only a write can block the writer. So the caller, which holds c.mu, skips the steps during
+// writes.
 func (c *rpcConn) releaseDropped() {
 	for _, out := range c.mu.unsent {
 		if _, open := c.mu.calls[out.stream]; open {

@@ -15,7 +15,7 @@ import (
 )
 
 // scriptedConn is a connection whose frames and clock a test controls. It has calls on streams 1 and 3, each with a
-// window of 1,000 bytes. The first has an unsent response.
+// window of 1,000 bytes. The first call has an unsent response.
 type scriptedConn struct {
 	*rpcConn
 	t        *testing.T
@@ -109,7 +109,7 @@ func TestSlowLinkIsNotAnUnreadStream(t *testing.T) {
 			c.observeStreams(c.client.Written()-tt.inTransit, tt.blocked)
 		}
 		if got := c.mu.calls[1].unreadSteps; got >= conns.UnreadSteps {
-			t.Errorf("%+v: the stream is unread for %d steps, want less than %d", tt, got, conns.UnreadSteps)
+			t.Errorf("%+v: the stream was unread for %d steps, want fewer than %d", tt, got, conns.UnreadSteps)
 		}
 	}
 }
@@ -133,7 +133,7 @@ func TestFeignedEndOfCall(t *testing.T) {
 			t.Errorf("reading %q returned %v, want %v", input, err, want)
 		}
 		if c.mu.calls[1] == nil {
-			t.Errorf("%q has ended the first call, want it to be open", input)
+			t.Errorf("%q ended the first call, want it to be open", input)
 		}
 	}
 }
@@ -157,5 +157,5 @@ func TestDroppedResponseIsReleased(t *testing.T) {
 	c.writing.Store(false)
 	check("after the write", 0)
 	c.response.Free()
-	check("after a late call of Free", 0)
+	check("after a late call to Free", 0)
 }

@@ -166,7 +166,7 @@ func TestFutureWatchSurvivesCompaction(t *testing.T) {
 	other := kv.Command{Op: kv.OpPut, Key: "other"}
 	for _, op := range []kv.Op{kv.OpCompact, kv.OpDropHistory, kv.OpEraseHistory, kv.OpBumpRevision} {
 		n := serve(t)
-		for range maxReplays { // the watch must not depend on a replay that comes in time
+		for range maxReplays { // the watch must not depend on a timely replay
 			n.server.replays <- struct{}{}
 		}
 		w := n.watch(t)

@@ -131,7 +131,7 @@ func (d Dir) inspectMeta(meta *bbolt.Bucket, enableV2 bool) (roles, error) {
 	return conf, err
 }
 
-// inspectVoters is like configuration, but does not follow the log, whose entries may not fit in memory beside etcd.
+// inspectVoters is like configuration, but does not follow the log, whose entries may not fit in memory alongside etcd.
 // After a restore, the database may describe the former cluster, so all restored members count as voters too.
 func (s *Source) inspectVoters(d Dir, meta *bbolt.Bucket) (roles, error) {
 	logErr := s.readSnapshotRecord(d)
@@ -145,7 +145,7 @@ func (s *Source) inspectVoters(d Dir, meta *bbolt.Bucket) (roles, error) {
 		return s.configuration(meta, nil)
 	}
 
-	// logErr is no reason to refuse here: etcd is changing its log, and the swap reads it again.
+	// logErr is not a reason to refuse here: etcd is changing its log, and the swap reads it again.
 	conf, err := new(Source).configuration(meta, nil)
 	if err == nil && s.snapshot.GetTerm() == restoredTerm {
 		for _, id := range s.snapshot.GetConfState().GetVoters() {

@@ -85,7 +85,8 @@ func TestReadStoppedNeedsStoppedMajority(t *testing.T) {
 	must(t, err)
 }
 
-// A snapshot that cannot be decoded is not damage if its level is higher. No command acts on it, even after a retirement.
+// A snapshot that cannot be decoded is not damage if its level is higher. No command acts on it, even after a
+// retirement.
 func TestNewerDataIsRefused(t *testing.T) {
 	for _, retired := range []bool{false, true} {
 		c := newFakeCluster(t, 3)
@@ -105,12 +106,12 @@ func TestNewerDataIsRefused(t *testing.T) {
 		_, exportErr := ReadStopped(t.Context(), c.cfg.DataDir, 0, zap.NewNop())
 		for name, err := range map[string]error{"start": startErr, "recover": recoverErr, "export": exportErr} {
 			if errors.Is(err, storage.ErrDamaged) || !strings.Contains(fmt.Sprint(err), "install the newer version") {
-				t.Errorf("retired: %t: %s returned %v, want the advice to install the newer version", retired, name, err)
+				t.Errorf("retired: %t: %s returned %v, want advice to install the newer version", retired, name, err)
 			}
 		}
 		d = c.open()
 		if _, err := d.Load(); errors.Is(err, storage.ErrRetired) != retired {
-			t.Errorf("afterward, Load returns %v, want a retired member: %t", err, retired)
+			t.Errorf("afterward, Load returned %v, want a retired member: %t", err, retired)
 		}
 		must(t, d.Close())
 	}

@@ -73,8 +73,8 @@ func (s *Store) recordFormat() error {
 	return nil
 }
 
-// CheckLevel returns an error that wraps ErrRefused if the cluster uses a higher feature level than level, which this
-// member supports.
+// CheckLevel returns an error that wraps ErrRefused if the cluster uses a feature level above level, the highest that
+// this member supports.
 func CheckLevel(level int, table *membership.Table) error {
 	if table.ClusterLevel <= level {
 		return nil

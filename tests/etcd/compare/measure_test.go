@@ -240,7 +240,7 @@ func (c *cluster) wantNoBackup() {
 	c.Helper()
 	for _, m := range c.members {
 		if m.Logged(backupWritten) {
-			c.Fatalf("member %d has written a backup during another step, want none; is the machine busy?", m.id)
+			c.Fatalf("member %d wrote a backup during another step, want none; is the machine busy?", m.id)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func cpuSeconds(members ...*member) (sum float64) {
 	return sum
 }
 
-// busySecond lets a second pass, and returns the CPU seconds that all members have used, or zero if they were idle.
+// busySecond waits for one second, and returns the CPU seconds that all members have used, or zero if they were idle.
 func (c *cluster) busySecond() float64 {
 	const idle = 0.05 // heartbeats and timers use less
 	before := cpuSeconds(c.members...)

@@ -24,8 +24,8 @@ export function ask(question, content, ...actions) {
   });
 }
 
-// focusTitle keeps the focus in a dialog whose content was replaced. A button would not do: a key press that was meant
-// for the previous content could confirm the new one.
+// focusTitle keeps the focus in a dialog whose content was replaced. Focusing a button is unsafe: a key press that was
+// meant for the previous content could confirm the new content.
 function focusTitle() {
   $('ask-title').tabIndex = -1;
   $('ask-title').focus();
