@@ -12,7 +12,7 @@ import (
 func TestFrames(t *testing.T) {
 	text := "preface" + rawhttp.HTTP2Frame(FrameHeaders, EndStream, 1, "abc") +
 		rawhttp.HTTP2Frame(FrameData, 0, 3, strings.Repeat("x", 300)) +
-		rawhttp.HTTP2Frame(FrameWindow, 0, 5, "\x00\x01\x00\x00") + rawhttp.HTTP2Frame(FrameReset, 0, 7, "")
+		rawhttp.HTTP2Frame(FrameWindow, 0, 5, "\x80\x01\x00\x00") + rawhttp.HTTP2Frame(FrameReset, 0, 7, "")
 	want := []Frame{{FrameHeaders, EndStream, 1, 3}, {FrameData, 0, 3, 300}, {FrameWindow, 0, 5, 1 << 16}, {FrameReset, 0, 7, 0}}
 	for size := 1; size <= len(text); size++ {
 		var got []Frame

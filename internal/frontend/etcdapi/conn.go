@@ -157,7 +157,8 @@ func (c *rpcConn) checkFrame(f conns.Frame) {
 	if f.Kind == conns.FrameHeaders && f.Stream <= c.highest {
 		c.invalid = true
 	}
-	if f.Kind != conns.FramePriority && f.Kind != conns.FrameReset { // gRPC never responds to these
+	switch f.Kind {
+	case conns.FrameHeaders, conns.FrameData, conns.FrameWindow: // gRPC does not reset a stream for other frames
 		c.highest = max(c.highest, f.Stream)
 	}
 }

@@ -107,7 +107,7 @@ func (s *scenario) addClient(habit string) {
 			call.offset = pick[int64](r, 0, -300, 1, 20)
 		}
 		if c.usesHTTPAPI() {
-			call.offset = min(call.offset, 1) // it rejects later revisions
+			call.offset = min(call.offset, 1) // the HTTP API rejects later revisions
 		}
 		c.calls = append(c.calls, call)
 	}

@@ -118,12 +118,13 @@ const cancelCode = "\x00\x00\x00\x08"
 
 // Frames after which gRPC would continue a call must not make the call seem to have ended.
 func TestFeignedEndOfCall(t *testing.T) {
+	const priority = 2 // this kind of frame may refer to a stream that is not open yet
 	frame := rawhttp.HTTP2Frame
 	header := frame(conns.FrameHeaders, conns.EndHeaders, 5, "")
 	for input, want := range map[string]error{
 		frame(conns.FrameReset, 0, 1, cancelCode)[:12]:              nil,
 		frame(conns.FrameReset, 0, 1, cancelCode+"x")[:13]:          nil,
-		frame(conns.FramePriority, 0, 7, "12345") + header:          nil,
+		frame(priority, 0, 7, "12345") + header:                     nil,
 		frame(conns.FrameWindow, 0, 5, "\x00\x00\x00\x00") + header: errInvalidFrame,
 		header + header: errInvalidFrame,
 	} {
