@@ -149,7 +149,7 @@ func (s *Source) inspectVoters(d Dir, meta *bbolt.Bucket) (roles, error) {
 	conf, err := new(Source).configuration(meta, nil)
 	if err == nil && s.snapshot.GetTerm() == restoredTerm {
 		for _, id := range s.snapshot.GetConfState().GetVoters() {
-			if _, err := readMember(meta.Tx(), id); err == nil { // otherwise, it has been removed since
+			if memberRecord(meta.Tx(), id) != nil { // otherwise, it has been removed since
 				conf[id] = true
 			}
 		}

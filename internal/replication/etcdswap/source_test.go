@@ -327,6 +327,19 @@ func TestVotersAfterOldRestore(t *testing.T) {
 	}
 }
 
+// etcd 3.5 can still list a member that was added and removed again.
+func TestVotersWithRemovedMemberInList(t *testing.T) {
+	f := newEtcdFiles()
+	f.entries = []*raftpb.Entry{confChange(t, raftpb.ConfChangeAddNode, 0xd), confChange(t, raftpb.ConfChangeRemoveNode, 0xd)}
+	f.buckets["meta"]["consistent_index"] = number(12)
+	f.buckets["meta"]["confState"] = `{"voters":[10,11],"learners":[12]}`
+	s, _, err := read(t, f.write(t), etcdsnap.Limits{})
+	must(t, err)
+	if !slices.Equal(s.Ballot.Voters, []uint64{0xa, 0xb}) {
+		t.Errorf("the voters are %x, want [a b]", s.Ballot.Voters)
+	}
+}
+
 func TestMissingLog(t *testing.T) {
 	d := newEtcdFiles().write(t)
 	must(t, os.RemoveAll(d.path(logDir)))
@@ -340,6 +353,11 @@ func TestRefusals(t *testing.T) {
 	for want, change := range map[string]func(*etcdFiles){
 		"during a membership change": func(f *etcdFiles) {
 			f.entries = []*raftpb.Entry{confChange(t, raftpb.ConfChangeAddNode, 0xc)}
+		},
+		"does not record the voters": func(f *etcdFiles) { // etcd 3.4 has added a member after a restore
+			f.entries = []*raftpb.Entry{confChange(t, raftpb.ConfChangeAddNode, 0xd)}
+			f.buckets["meta"]["consistent_index"] = number(11)
+			f.buckets["meta"]["confState"] = `{"voters":[10]}`
 		},
 		"is not in its member list": func(f *etcdFiles) {
 			f.entries = []*raftpb.Entry{confChange(t, raftpb.ConfChangeRemoveNode, 0xa)}
