@@ -44,13 +44,12 @@ func TestGitRecipe(t *testing.T) {
 // The shell job queue does not delete a job that has reused the key of the running one.
 func TestQueueRecipe(t *testing.T) {
 	t.Parallel()
-	harness.Need(t, "curl", "jq")
+	harness.Need(t, "jq")
 	s := harness.StartCluster(t, 1)
 	member := s.Procs[1]
 	work := harness.Submatches(`(?ms)^(work\(\) \{.*?^\}\n)`, harness.ReadFile(t, "../../docs/recipes.md"))[0]
-	work = strings.ReplaceAll(work, "127.0.0.1:12380", member.URL)
-	reusing := strings.Replace(work, `echo "sending`, `pontoon put $0 new; echo "sending`, 1)
-	member.Put("queue/a?b", "old")
+	reusing := strings.Replace(work, `echo "sending`, `pontoon put "$0" new; echo "sending`, 1)
+	member.Put("queue/a b", "old")
 
 	env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
 	p := harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-c", reusing+"work\n"+work+"work; work"))
