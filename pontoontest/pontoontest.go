@@ -10,7 +10,7 @@
 // can run in parallel, and can kill and restart members. When the test ends, the members are killed and their data is
 // deleted. If the test has failed, the end of each member's log is printed.
 //
-// The package requires Linux or macOS, and the go command, with which it builds the server (see [Binary]). Like
+// The package requires Linux (macOS is untested), and the go command to build the server (see [Binary]). Like
 // t.Fatal, its functions must be called from the goroutine that runs the test.
 package pontoontest
 

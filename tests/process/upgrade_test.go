@@ -118,9 +118,9 @@ var nextEdits = []harness.Edit{
 func init() {
 	operations[99] = operations[OpPut]
 	operations[99].level = newestLevel() + 1
-	operations[99].apply = func(s *State, c *Command, index uint64) Result {
+	operations[99].execute = func(s *State, c *Command, index uint64) Result {
 		s.hasNewField = true
-		return operations[OpPut].apply(s, c, index)
+		return operations[OpPut].execute(s, c, index)
 	}
 }
 

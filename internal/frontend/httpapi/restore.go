@@ -14,7 +14,7 @@ import (
 //
 //   - It accepts every entry that a store can contain, whichever API created it and whatever the limits of the members
 //     were. backupfile.Verify uses the same code, so a verified backup can be restored.
-//   - It never reuses a revision or a lease ID, although clients continued to write after the backup (see kv.SkipTo).
+//   - It skips the revisions and lease IDs that clients may have seen after the backup (see kv.SkipTo).
 //   - It creates the backup's tokens, with one command, after the trailer has been verified and all keys have been
 //     written. So a restore that fails leaves no tokens behind, and does not lock out the client that must repeat it.
 //

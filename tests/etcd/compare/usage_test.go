@@ -32,7 +32,7 @@ func (c *cluster) busySecond() float64 {
 	return 0
 }
 
-// awaitIdle waits until the members have been idle for longer than a pause for the disk. It returns the CPU time that
+// awaitIdle waits until the members have been idle for 3 s, which outlasts a disk sync. It returns the CPU time that
 // they had used when they became idle.
 func (c *cluster) awaitIdle() (seconds float64) {
 	c.Helper()
