@@ -220,13 +220,13 @@ func TestLargeStore(t *testing.T) {
 	})
 }
 
-const backupWritten = "backup written"
+func (m *member) hasWrittenBackup() bool { return strings.Contains(m.Stderr(), "backup written") }
 
 // measureBackup waits for the first backup of an idle Pontoon member, which begins a minute after the member's start.
 func (c *cluster) measureBackup() {
 	c.wantNoBackup()
 	var seconds float64
-	for deadline := time.Now().Add(3 * time.Minute); !c.members[0].Logged(backupWritten); {
+	for deadline := time.Now().Add(3 * time.Minute); !c.members[0].hasWrittenBackup(); {
 		if time.Now().After(deadline) {
 			c.Fatal("timed out waiting for the first backup")
 		}
@@ -239,7 +239,7 @@ func (c *cluster) measureBackup() {
 func (c *cluster) wantNoBackup() {
 	c.Helper()
 	for _, m := range c.members {
-		if m.Logged(backupWritten) {
+		if m.hasWrittenBackup() {
 			c.Fatalf("member %d wrote a backup during another step, want none; is the machine busy?", m.id)
 		}
 	}
