@@ -44,3 +44,24 @@ func TestConsoleLongDialogs(t *testing.T) {
 		})
 	}
 }
+
+// A browser reports late that a dialog was closed. The report must not end a dialog that has opened in the meantime.
+func TestConsoleReopensDialog(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("k", "good")
+	member.Put("k", "a mistake")
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#keys/k")
+	b.click("#undo", "Undo changes")
+	b.waitForText("#undo-plan", "Overwrite 1 key")
+	b.waitFor(`(dialog => {
+		dialog.addEventListener('close', () => { window.closeWasReported = true; });
+		dialog.close();
+		document.querySelector('#undo').click();
+		return true;
+	})(document.querySelector('#ask'))`)
+	b.waitFor("window.closeWasReported")
+	b.click("#ask button", "Undo")
+	b.waitForText("#content", "good")
+}

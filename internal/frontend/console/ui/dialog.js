@@ -20,7 +20,9 @@ export function ask(question, content, ...actions) {
   if (dialog.open) focusTitle();
   else dialog.showModal();
   return new Promise(resolve => {
-    dialog.onclose = () => resolve(dialog.returnValue);
+    dialog.onclose = () => {
+      if (!dialog.open) resolve(dialog.returnValue); // otherwise, this is a late event for the previous dialog
+    };
   });
 }
 
