@@ -40,6 +40,9 @@ const gatedPods = 500
 var compactionInterval = flag.Duration("undo.compaction", 2*time.Second,
 	"how often the API server compacts in TestUndoNamespace; Kubernetes' default is 5m")
 
+// onePage turns off kubectl's pagination. On a busy machine, a compaction can expire a list between its pages.
+const onePage = "--chunk-size=0 "
+
 // The command in the document brings back a deleted namespace after two compactions, and keeps later changes. A
 // scheduler that keeps running sees all pods return.
 func TestUndoNamespace(t *testing.T) {
@@ -54,7 +57,7 @@ func TestUndoNamespace(t *testing.T) {
 	k.waitForGatedPods(scheduler, gatedPods)
 	k.ctl("create", "configmap", "changed")
 	k.ctl("create", "configmap", "deleted")
-	const list = "get namespaces,deployments,replicasets,pods,services,secrets,configmaps,serviceaccounts,pvc,pv " +
+	const list = "get namespaces,deployments,replicasets,pods,services,secrets,configmaps,serviceaccounts,pvc,pv " + onePage +
 		`--output=jsonpath={range.items[*]}{.kind}/{.metadata.name}/{.metadata.uid}{"\n"}{end}`
 	before := k.shop(list)
 	moment := time.Now().Add(2 * time.Second).Truncate(time.Second) // revisions have times in whole seconds
@@ -145,7 +148,7 @@ func (k *kubernetes) waitForGatedPods(metricsURL string, want int) {
 // checkPodRevisions checks that a watch could resume after any pod, whether or not one was closed in this run.
 func (k *kubernetes) checkPodRevisions() {
 	k.Helper()
-	revisions := strings.Fields(k.shop("get pods --output=jsonpath={.items[*].metadata.resourceVersion}"))
+	revisions := strings.Fields(k.shop("get pods " + onePage + "--output=jsonpath={.items[*].metadata.resourceVersion}"))
 	slices.Sort(revisions)
 	if distinct := len(slices.Compact(revisions)); distinct != len(revisions) {
 		k.Errorf("%d pods have only %d different revisions", len(revisions), distinct)
