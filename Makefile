@@ -94,7 +94,7 @@ module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)
 
-compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 25 minutes; RUN selects tests
+compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 30 minutes; RUN selects tests
 	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
 
 ci: ## everything a commit has to pass

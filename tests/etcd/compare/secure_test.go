@@ -102,7 +102,13 @@ func (c *cluster) idleWatchesPercent() float64 {
 		}
 	}
 
-	time.Sleep(3 * time.Second) // the work of opening the streams must not count
+	// Work that is done only once must not count: the first backups, and opening the streams.
+	if c.store == pontoon {
+		for _, m := range c.members {
+			c.waitLong("the first backup", m.hasWrittenBackup)
+		}
+	}
+	time.Sleep(3 * time.Second)
 	before := cpuSeconds(c.members...)
 	time.Sleep(seconds * time.Second)
 	used := cpuSeconds(c.members...) - before
