@@ -39,6 +39,10 @@ type Conn struct {
 		reserved int64     // bytes reserved in headers
 		unread   int64     // bytes of HTTP/2 bodies; what exceeds freeBodies is reserved in bodies
 	}
+
+	refusalRate *rateCounter  // the port's connections share it
+	mustPause   bool          // see Refused; set only for HTTP/1.1, which has one request at a time
+	closed      chan struct{} // closed by Close
 }
 
 // connKey is the context key for the connection of a request.
@@ -54,22 +58,23 @@ func connContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, identifyConn(c))
 }
 
-func identifyConn(c net.Conn) (id connID) {
-	for id.conn == nil {
-		switch x := c.(type) {
-		case *Conn:
-			id.conn = x
-		case interface{ NetConn() net.Conn }:
-			if secure, ok := c.(*tls.Conn); ok {
-				state := secure.ConnectionState()
-				id.tls = &state
-			}
-			c = x.NetConn()
-		default:
-			return id
-		}
+func identifyConn(c net.Conn) connID {
+	id := connID{conn: findLayer[*Conn](c)}
+	if secure := findLayer[*tls.Conn](c); secure != nil {
+		id.tls = new(secure.ConnectionState())
 	}
 	return id
+}
+
+// findLayer returns the connection of type T that c is or wraps, or the zero value if there is none.
+func findLayer[T net.Conn](c net.Conn) (none T) {
+	switch x := c.(type) {
+	case T:
+		return x
+	case interface{ NetConn() net.Conn }:
+		return findLayer[T](x.NetConn())
+	}
+	return none
 }
 
 // Of returns the connection on which a request arrived, or nil if the request did not come from a server of this

@@ -4,6 +4,7 @@
 //	listener.go  opens a port, and limits the number of its connections
 //	conn.go      a connection, and the timeouts for its writes
 //	server.go    the HTTP servers, and their graceful shutdown
+//	pause.go     the pause of connections that retry refused requests at once
 //	http2.go     the memory for HTTP/2 headers and unread bodies; frames.go finds the frames in a connection
 package conns
 
@@ -201,23 +202,27 @@ type openConns struct {
 	headers, bodies fairshare.Budget // shared by client addresses
 	all             sync.Map         // the keys are of type *Conn
 	refusals        *metrics.Refusals
+	refusalRate     rateCounter
 }
 
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 	c := &Conn{
-		SlotConn:   SlotConn{Conn: conn},
-		accepted:   time.Now(),
-		headers:    &o.headers,
-		bodies:     &o.bodies,
-		refusals:   o.refusals,
-		writing:    make(chan struct{}, 1),
-		bodiesRead: make(chan struct{}, 1),
+		SlotConn:    SlotConn{Conn: conn},
+		accepted:    time.Now(),
+		headers:     &o.headers,
+		bodies:      &o.bodies,
+		refusals:    o.refusals,
+		writing:     make(chan struct{}, 1),
+		bodiesRead:  make(chan struct{}, 1),
+		refusalRate: &o.refusalRate,
+		closed:      make(chan struct{}),
 	}
 	c.used.Store(c.accepted.UnixNano())
 	c.Release = func() {
 		c.releaseHeader()
 		c.releaseBodies(math.MaxInt64 / 2) // all of them; the count becomes so negative that later data reserves nothing
 		o.all.Delete(c)
+		close(c.closed)
 		release()
 	}
 	o.all.Store(c, nil)
@@ -238,7 +243,7 @@ func (o *openConns) closeIdle() {
 	for _, c := range idle[:min(len(idle), 1+len(idle)/256)] {
 		if c.calls.CompareAndSwap(0, math.MinInt32) { // prevents new requests
 			o.refusals.Add(errs.LimitConnections)
-			_ = c.Close() // no client is waiting for a response
+			_ = c.Close() // no request is in progress
 		}
 	}
 }

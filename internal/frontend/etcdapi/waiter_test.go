@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -22,7 +24,11 @@ import (
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/poll"
+	"pontoon/internal/testing/rawhttp"
 )
 
 // waiter waits for the lock or the election "q", and returns the error that ends its wait.
@@ -234,4 +240,27 @@ func TestRefusedTxnIsCountedOnce(t *testing.T) {
 	if refusals != 1 {
 		t.Errorf("%v refusals were counted, want 1", refusals)
 	}
+}
+
+func TestFloodOfJSONRetriesIsPaused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode()
+		limits := frontend.Limits{MaxInFlight: 0, MaxConns: 1, DefaultTimeout: time.Second, Memory: fairshare.NewMemory(5 << 20)}
+		s := New(1, n, &access.Access{Tokens: n, Log: zap.NewNop()}, limits, Monitoring{}, zap.NewNop())
+		defer s.Close()
+		pipes := rawhttp.NewPipeListener()
+		go s.Serve(conns.NewBoundedListener(pipes, 2))
+
+		c := pipes.Dial(t)
+		start := time.Now()
+		for range conns.MaxRefusalRate + 2 {
+			c.Send("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n" + `{"key":"aw=="}`)
+			if got := c.Response("POST"); got.Status != http.StatusTooManyRequests {
+				t.Fatalf("a put without a free slot returns %d %s, want 429", got.Status, got.Body)
+			}
+		}
+		if got := time.Since(start); got != time.Second {
+			t.Errorf("the refused requests took %v, want one pause of 1s", got)
+		}
+	})
 }

@@ -87,6 +87,9 @@ func (c *Call) writeProblem(p *api.Error, failure *httpError) {
 	case http.StatusMethodNotAllowed:
 		h["Allow"] = []string{failure.allow}
 	}
+	if p.Status == http.StatusTooManyRequests {
+		c.conn.Refused()
+	}
 	if p.Status == http.StatusServiceUnavailable && conns.Of(c.r.Context()).MayReconnect() {
 		h.Set("Connection", "close") // with HTTP/2, net/http sends GOAWAY instead
 	}

@@ -140,6 +140,11 @@ func memberLimits() []limitRow {
 	return []limitRow{
 		{"requests waiting on the store", countText(c.MaxInFlight) + " (`--max-in-flight`)", "429"},
 		{
+			"HTTP/1.1 responses with status 429 on one port",
+			countText(conns.MaxRefusalRate) + " per second",
+			"refused connections are [paused](decisions/limits.md#clients-that-retry-at-once)",
+		},
+		{
 			"active connections",
 			fmt.Sprintf("the lowest of %s (`--max-connections`), the open-file limit minus %s, and one per %s of memory",
 				countText(c.MaxConns), countText(config.FileReserve), sizeText(config.MemoryPerConn)),

@@ -352,3 +352,20 @@ func TestHealthHasSlots(t *testing.T) {
 		t.Errorf("beyond the limit: %+v", a)
 	}
 }
+
+func TestFloodOfRetriesIsPaused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLimits()
+		l.MaxInFlight = 0
+		c := pipeServer(t, newTestAPI(&fakeBackend{}, l))
+		start := time.Now()
+		var last rawhttp.Response
+		for range conns.MaxRefusalRate + 2 {
+			c.Send(plainPut)
+			last = c.Response("PUT")
+		}
+		if got, want := time.Since(start).String(), last.Header.Get("Retry-After")+"s"; got != want {
+			t.Errorf("the refused requests took %s, want one pause of %s, as in Retry-After", got, want)
+		}
+	})
+}
