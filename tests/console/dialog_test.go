@@ -45,7 +45,7 @@ func TestConsoleLongDialogs(t *testing.T) {
 	}
 }
 
-// A browser reports late that a dialog was closed. The report must not end a dialog that has opened in the meantime.
+// Browsers fire a dialog's close event asynchronously. A late event must not dismiss a dialog that has opened since.
 func TestConsoleReopensDialog(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]

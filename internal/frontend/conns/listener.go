@@ -4,7 +4,7 @@
 //	listener.go  opens a port, and limits the number of its connections
 //	conn.go      a connection, and the timeouts for its writes
 //	server.go    the HTTP servers, and their graceful shutdown
-//	pause.go     the pause of connections that retry refused requests at once
+//	pause.go     pauses connections that immediately retry refused requests
 //	http2.go     the memory for HTTP/2 headers and unread bodies; frames.go finds the frames in a connection
 package conns
 

@@ -10,7 +10,7 @@ import (
 // A refusal takes almost as much CPU time as a small request. If thousands of connections retried without a pause,
 // every step of an admitted request would wait behind all of them for a CPU, and the request could time out.
 const (
-	// MaxRefusalRate is the number of refusals per second above which a port pauses the refused connections.
+	// MaxRefusalRate is the number of refusals per second above which a port pauses a connection after a refusal.
 	MaxRefusalRate = 1000
 	// refusalPause is the length of such a pause. It equals the HTTP API's Retry-After.
 	refusalPause = time.Second
@@ -28,9 +28,9 @@ func (c *Conn) Refused() {
 	}
 }
 
-// pauseIfRefused is a hook for http.Server.ConnState. net/http reports StateIdle after it has sent a response, and reads
-// the next request only when the hook returns. So a paused connection holds no memory for requests, and can be closed
-// to make room for another one.
+// pauseIfRefused is a hook for http.Server.ConnState. net/http reports StateIdle after it has sent a response, and
+// reads the next request only when the hook returns. A paused connection therefore holds no memory for requests, and
+// can be closed to make room for another one.
 func pauseIfRefused(conn net.Conn, state http.ConnState) {
 	if state != http.StateIdle {
 		return
@@ -46,13 +46,13 @@ func pauseIfRefused(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// rateCounter counts the events of the current second. It has no lock, so the count is approximate.
+// rateCounter counts the events in the current second. It has no lock, so the count is approximate.
 type rateCounter struct {
 	second atomic.Int64 // in Unix time
 	events atomic.Int64
 }
 
-// add counts an event, and returns the number of events in this second.
+// add counts an event, and returns the number of events in the current second.
 func (r *rateCounter) add() int64 {
 	now := time.Now().Unix()
 	if r.second.Swap(now) != now {

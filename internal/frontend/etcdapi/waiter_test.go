@@ -245,7 +245,12 @@ func TestRefusedTxnIsCountedOnce(t *testing.T) {
 func TestFloodOfJSONRetriesIsPaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode()
-		limits := frontend.Limits{MaxInFlight: 0, MaxConns: 1, DefaultTimeout: time.Second, Memory: fairshare.NewMemory(5 << 20)}
+		limits := frontend.Limits{
+			MaxInFlight:    0,
+			MaxConns:       1,
+			DefaultTimeout: time.Second,
+			Memory:         fairshare.NewMemory(5 << 20),
+		}
 		s := New(1, n, &access.Access{Tokens: n, Log: zap.NewNop()}, limits, Monitoring{}, zap.NewNop())
 		defer s.Close()
 		pipes := rawhttp.NewPipeListener()
@@ -256,7 +261,7 @@ func TestFloodOfJSONRetriesIsPaused(t *testing.T) {
 		for range conns.MaxRefusalRate + 2 {
 			c.Send("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n" + `{"key":"aw=="}`)
 			if got := c.Response("POST"); got.Status != http.StatusTooManyRequests {
-				t.Fatalf("a put without a free slot returns %d %s, want 429", got.Status, got.Body)
+				t.Fatalf("a put without a free slot returned %d %s, want 429", got.Status, got.Body)
 			}
 		}
 		if got := time.Since(start); got != time.Second {

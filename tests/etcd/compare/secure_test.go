@@ -102,7 +102,7 @@ func (c *cluster) idleWatchesPercent() float64 {
 		}
 	}
 
-	// Work that is done only once must not count: the first backups, and opening the streams.
+	// Exclude one-time work from the measurement: writing the first backups and opening the streams.
 	if c.store == pontoon {
 		for _, m := range c.members {
 			c.waitLong("the first backup", m.hasWrittenBackup)

@@ -40,7 +40,7 @@ const gatedPods = 500
 var compactionInterval = flag.Duration("undo.compaction", 2*time.Second,
 	"how often the API server compacts in TestUndoNamespace; Kubernetes' default is 5m")
 
-// onePage turns off kubectl's pagination. On a busy machine, a compaction can expire a list between its pages.
+// onePage turns off kubectl's pagination. On a busy machine, a compaction can expire a list's continue token.
 const onePage = "--chunk-size=0 "
 
 // The command in the document brings back a deleted namespace after two compactions, and keeps later changes. A
