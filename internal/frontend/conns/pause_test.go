@@ -37,9 +37,10 @@ func TestFrequentRefusalsPauseConnections(t *testing.T) {
 
 func TestPausedConnectionHoldsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var conn *Conn
+		served := make(chan *Conn, 2)
 		c := pipeServer(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			conn = Of(r.Context())
+			conn := Of(r.Context())
+			served <- conn
 			for range MaxRefusalRate + 1 {
 				conn.Refused()
 			}
@@ -48,6 +49,7 @@ func TestPausedConnectionHoldsNothing(t *testing.T) {
 		c.Response("GET")
 		go c.Write([]byte("GET /" + strings.Repeat("k", 2*freeHeader) + " HTTP/1.1\r\nHost: h\r\n\r\n"))
 		synctest.Wait()
+		conn := <-served
 		if calls, bytes := conn.calls.Load(), conn.headers.Used(); calls != 0 || bytes != 0 {
 			t.Errorf("a paused connection has %d requests in progress and %d bytes for headers, want none", calls, bytes)
 		}
