@@ -1,6 +1,6 @@
 // Package effort tells a test how much work to do. There are two levels:
 //
-//	go test ./...             less than a minute, with nothing but Go
+//	go test ./...             one or two minutes, with nothing but Go
 //	go test -tags long ./...  everything, which may need other programs or root
 //
 // A test that can scale its workload up or down calls Pick. A test that is always slow, measures real time or needs
