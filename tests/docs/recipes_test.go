@@ -41,20 +41,41 @@ func TestGitRecipe(t *testing.T) {
 	}
 }
 
-// The shell job queue does not delete a job that has reused the key of the running one.
+// The shell job queue runs a job exactly once even if the job reuses a locked job's key.
 func TestQueueRecipe(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "jq")
-	s := harness.StartCluster(t, 1)
-	member := s.Procs[1]
 	work := harness.Submatches(`(?ms)^(work\(\) \{.*?^\}\n)`, harness.ReadFile(t, "../../docs/recipes.md"))[0]
-	reusing := strings.Replace(work, `echo "sending`, `pontoon put "$0" new; echo "sending`, 1)
-	member.Put("queue/a b", "old")
+	for _, test := range []struct {
+		name   string
+		others *strings.Replacer // inserts the commands of other clients into the worker's first run
+		want   string
+	}{
+		{
+			name:   "the old job is running",
+			others: strings.NewReplacer(`echo "sending`, `pontoon put "$0" new; echo "sending`),
+			want:   "sending mail old\nsending mail new\n",
+		},
+		{
+			name: "another worker has finished the old job",
+			others: strings.NewReplacer(
+				`REVISION=`, `pontoon del "$0"; REVISION=`,
+				`.mod_revision)`, `.mod_revision); pontoon put "$0" new`),
+			want: "sending mail new\n",
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s := harness.StartCluster(t, 1)
+			member := s.Procs[1]
+			member.Put("queue/a b", "old")
 
-	env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
-	p := harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-c", reusing+"work\n"+work+"work; work"))
-	p.WantExit(0)
-	if got, want := p.Stdout(), "sending mail old\nsending mail new\n"; got != want {
-		t.Errorf("three runs of the worker printed %q, want %q", got, want)
+			env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
+			script := test.others.Replace(work) + "work\n" + work + "work; work"
+			p := harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-c", script))
+			p.WantExit(0)
+			if got := p.Stdout(); got != test.want {
+				t.Errorf("three runs of the worker printed %q, want %q", got, test.want)
+			}
+		})
 	}
 }
