@@ -50,9 +50,9 @@ func (c *Call) fail(err error) {
 	} else if p.Code == api.CodeUnauthenticated && c.onEtcdPort {
 		p.Hint = logInAsUser
 	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {
-		p.Hint = "use a token that was created in this cluster, or get a user's token with " +
+		p.Hint = "use a valid token (an administrator can create one), or get a user's token with " +
 			"pontoon token --user NAME:PASSWORD --endpoints ETCD_URL; " +
-			"if you have neither, restart all members with --secret-file"
+			"if neither is possible, restart all members with --secret-file"
 	}
 	p.Outcome = cmp.Or(failure.outcome, p.Outcome)
 	p.CurrentRevision = failure.current

@@ -34,10 +34,10 @@ function parseSeconds(duration) {
   return 3600 * hours + 60 * minutes + Number(seconds);
 }
 
-// describeToken returns the token's name, and when it expires.
+// describeToken returns the token's name, and when its newest secret expires.
 export function describeToken() {
   if (!expiresAt) return rights.name;
-  return `${rights.name}, which expires in ${formatDuration((expiresAt - Date.now()) / 1000)}`;
+  return `${rights.name}, whose newest secret expires in ${formatDuration((expiresAt - Date.now()) / 1000)}`;
 }
 
 // scopeOf returns the scope that contains a key, or undefined if the token cannot read the key.
