@@ -4,7 +4,9 @@ package stress
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log"
 	"net"
 	"os"
 	"os/exec"
@@ -35,7 +37,7 @@ type fleet struct {
 	cluster *harness.Cluster
 	limited string // the script that limits the member's memory
 	writer  *clientv3.Client
-	session *concurrency.Session
+	session *harness.Process // runs holdSession
 
 	watches  int64
 	written  int64        // events that each watch must receive
@@ -48,10 +50,32 @@ func startFleet(t *testing.T) *fleet {
 	f.cluster = harness.NewCluster(t, 1, "--disk-reserve", "0")
 	f.startMember()
 	f.writer = f.dial()
-	var err error
-	f.session, err = concurrency.NewSession(f.dial(), concurrency.WithTTL(10))
-	harness.Must(t, err)
+	env := []string{sessionVariable + "=" + f.cluster.Members[0].EtcdURL}
+	f.session = harness.Run(t, harness.Command("", env, os.Args[0]))
+	f.session.WaitForLog(sessionStarted)
 	return f
+}
+
+const (
+	sessionVariable = "FLEET_SESSION_ENDPOINT" // makes the test binary run holdSession instead of the tests
+	sessionStarted  = "the session has started"
+	sessionEnded    = "the session has ended"
+)
+
+// holdSession keeps a session alive for as long as it can. It runs in its own process, because the goroutines that
+// read the watches can delay a renewal by more than the TTL.
+func holdSession(endpoint string) error {
+	c, err := clientv3.NewFromURL(endpoint)
+	if err != nil {
+		return err
+	}
+	session, err := concurrency.NewSession(c, concurrency.WithTTL(10))
+	if err != nil {
+		return err
+	}
+	log.Print(sessionStarted)
+	<-session.Done()
+	return errors.New(sessionEnded)
 }
 
 func (f *fleet) startMember() { f.cluster.SpawnInShell(1, f.limited).WaitReady() }
@@ -165,9 +189,22 @@ func (f *fleet) burst(transactions, keysEach, valueBytes int) {
 	poll.Within(t, fleetTimeout, "all events to arrive", func() bool {
 		return t.Failed() || f.received.Load() == f.watches*f.written
 	})
-	if err := f.session.Ctx().Err(); err != nil {
-		t.Errorf("the session ended with %v, want it to last", err)
+	f.checkSession()
+}
+
+// checkSession checks that both the client and the member still have the session.
+func (f *fleet) checkSession() {
+	t := f.t
+	if f.session.Logged(sessionEnded) {
+		t.Error("the session ended, want it to last")
 	}
+	list, err := f.writer.Leases(t.Context())
+	harness.Must(t, err)
+	if len(list.Leases) != 1 {
+		t.Fatalf("the member has %d leases, want 1 for the session", len(list.Leases))
+	}
+	_, err = f.writer.KeepAliveOnce(t.Context(), list.Leases[0].ID)
+	harness.Must(t, err)
 }
 
 // probe checks the member until ctx ends. It uses curl, because this process is too busy to measure a delay.
@@ -201,8 +238,6 @@ func TestFleetKeepsItsWatches(t *testing.T) {
 	f.startMember()
 	f.addFrozen(100)
 	f.burst(2_000, 1, 50)
-	_, err := f.writer.KeepAliveOnce(t.Context(), f.session.Lease())
-	harness.Must(t, err)
 }
 
 // Small values also exhaust the memory for events if there are enough watches.

@@ -7,9 +7,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -23,7 +25,12 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+func TestMain(m *testing.M) {
+	if endpoint := os.Getenv(sessionVariable); endpoint != "" {
+		log.Fatal(holdSession(endpoint))
+	}
+	harness.Main(m)
+}
 
 // clients send requests to random members, and record the history of each key.
 type clients struct {
