@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"pontoon/internal/base/membership"
 )
 
@@ -38,6 +40,21 @@ func TestInspectSnapshotFindsVoters(t *testing.T) {
 		if got := fmt.Sprintf("%x", table.Voters()); got != want {
 			t.Errorf("with %s, the voters are %s, want %s", conf, got, want)
 		}
+	}
+}
+
+// A restored member that has been removed since must not make the recorded voters look like those of a former cluster.
+func TestInspectSnapshotIgnoresRemovedMember(t *testing.T) {
+	f := newEtcdFiles()
+	f.record.Term = new(uint64(restoredTerm))
+	f.record.ConfState = &raftpb.ConfState{Voters: []uint64{0xa, 0xb, 0xe}}
+	f.buckets["meta"]["confState"] = `{"voters":[10,11],"learners":[12]}`
+	d := f.write(t)
+	members, err := d.InspectSnapshot(d.path(database), false)
+	must(t, err)
+	table := membership.Table{Members: members}
+	if got := fmt.Sprintf("%x", table.Voters()); got != "[a b]" {
+		t.Errorf("the voters are %s, want [a b]", got)
 	}
 }
 

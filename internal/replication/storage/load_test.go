@@ -263,6 +263,9 @@ func TestNewerSnapshotIsNotDamaged(t *testing.T) {
 			t.Errorf("valid checksum %v: %v", validChecksum, err)
 		}
 	}
+	if err := d.CheckNotNewer(); !errors.Is(err, ErrRefused) {
+		t.Errorf("CheckNotNewer returned %v, want ErrRefused", err)
+	}
 }
 
 // The commit index on disk may be behind, unless it commits a membership change: a start relies on
