@@ -44,6 +44,9 @@ func (r *Refusals) WatchDelayed(limit errs.Limit) {
 }
 
 func (r *Refusals) warn(limit errs.Limit, consequence string) {
+	if limit == errs.LimitCallMemory {
+		consequence += "; lower the number of concurrent gRPC requests in the busiest client, or add memory"
+	}
 	// The name is part of the message, because the logger samples by message.
 	r.log.Warn("limit " + string(limit) + " reached: " + consequence + "; see Handle refused clients in docs/operations.md")
 }

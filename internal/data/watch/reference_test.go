@@ -91,6 +91,9 @@ func (n *referenceHub) publish(revision int64, events []history.Event, large boo
 // take is the equivalent of Watcher.Take with space for count messages.
 func (n *referenceHub) take(w *referenceWatcher, count int) (got []string, st Status) {
 	count = min(count, len(w.queue))
+	if i := slices.Index(w.large, true); i >= 0 {
+		count = min(count, i+1)
+	}
 	got, w.queue, w.large = w.queue[:count:count], w.queue[count:], w.large[count:]
 	if count > 0 {
 		fmt.Sscanf(got[count-1], "%d:", &w.delivered)

@@ -70,6 +70,27 @@ func takeAll(w *Watcher, batch int) (string, Status) {
 	}
 }
 
+// A batch ends with the revision that fills it, however large that revision is.
+func TestBatchSize(t *testing.T) {
+	h := &Hub{}
+	w := add(t, h, Filter{Spans: []record.Span{{}}}, 0)
+	const part = BatchBytes * 2 / 5
+	for i, size := range []int{part, part, part, 1, 2 * BatchBytes, BatchBytes, 1, 1} {
+		e := event(int64(i+1), "a")
+		e.Entry.Value = make([]byte, size)
+		h.Publish(e.Revision, []history.Event{e})
+	}
+	var got []int
+	for more := true; more; {
+		n, st := w.Take(make([]Message, 64))
+		got = append(got, n)
+		more = st.More
+	}
+	if want := []int{3, 2, 1, 2}; !slices.Equal(got, want) {
+		t.Errorf("the batches have %v revisions, want %v", got, want)
+	}
+}
+
 func TestFilter(t *testing.T) {
 	rows := []struct {
 		name   string

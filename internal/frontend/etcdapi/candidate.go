@@ -70,6 +70,7 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 		return nil, errs.LimitStreamMemory.Reached()
 	}
 	defer c.s.releaseWatch(principal, memory)
+	countAsStream(ctx, keepsRequest)
 
 	// If the caller gives up, the candidate must leave at once, before a retry can adopt its key.
 	callOf(ctx).cancelable = true

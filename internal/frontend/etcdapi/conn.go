@@ -63,6 +63,7 @@ type rpcConn struct {
 		calls    map[uint32]*openCall  // by stream
 		used     int64                 // bytes of memory that the calls use
 		reserved int64                 // the part of used that is reserved in budget
+		streams  int64                 // bytes that the calls count for in Server.streams
 		budget   share                 // only the reading goroutine changes it, and so needs no lock to read it
 		unsent   map[outboxKey]*outbox // includes ended calls whose responses gRPC has not freed
 
@@ -84,6 +85,7 @@ type rpcConn struct {
 // openCall is a call that has not ended.
 type openCall struct {
 	arrived
+	streamBytes int64 // what the call counts for in Server.streams
 	windowUsed  int64 // bytes of data that were sent, minus the client's window updates
 	dataEnd     int64 // conns.Conn.Written after the call's last data frame
 	unreadSteps int   // since that frame; see observe
@@ -171,7 +173,7 @@ type throttledReader struct {
 
 func (r throttledReader) Read(p []byte) (int, error) {
 	c := r.conn
-	if c.unreserved() > 0 {
+	if c.unreserved() > streamSlack { // a renewal must not wait for other clients' calls
 		ctx, cancel := context.WithTimeout(context.Background(), c.s.limits.DefaultTimeout)
 		err := c.reserve(ctx, math.MaxInt64)
 		cancel()
@@ -290,6 +292,7 @@ func (c *rpcConn) endCall(stream uint32) {
 	}
 	delete(c.mu.calls, stream)
 	c.mu.used -= callBytes + call.memory()
+	c.addStreamBytes(-call.streamBytes)
 	c.mu.activeAt = c.now()
 	c.releaseSurplus()
 }
@@ -349,6 +352,8 @@ func (c *rpcConn) identify(principal string) {
 		return
 	}
 	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
+	c.s.streams.Release(c.mu.budget.principal, c.mu.streams)
+	c.s.streams.Force(principal, c.mu.streams)
 	c.mu.budget = share{calls, principal}
 	c.mu.reserved = 0
 }
@@ -394,6 +399,9 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 		if call.path == pb.Auth_Authenticate_FullMethodName {
 			return nil, errRetryLogin
 		}
+		if isResumed(call) && s.hasRoomForStream(c.mu.budget.principal) {
+			return nil, errRetryStream
+		}
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	return ctx, nil
@@ -402,12 +410,13 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 // addUnidentified returns the context for a call from a client that this member cannot identify.
 //
 // New calls evict the oldest ones. Any burst of calls would then make logins fail, because logins wait for a slow hash.
-// A login therefore gets an extra second for its message to arrive. After that, package access limits it.
+// A login therefore gets an extra second for its message to arrive. After that, package access limits it. A stream is
+// not evicted once its sender has been identified, which may require asking the other members.
 func (s *Server) addUnidentified(ctx context.Context) context.Context {
 	c := callOf(ctx)
 	ctx, cancel := context.WithCancel(ctx)
 	end := func() {
-		if ctx.Err() == nil && !c.logsIn.Load() {
+		if ctx.Err() == nil && c.decideEviction() {
 			s.limits.Refusals.Add(errs.LimitUnidentified)
 			cancel()
 		}

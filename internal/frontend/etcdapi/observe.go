@@ -62,6 +62,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 		return errs.LimitStreamMemory.Reached()
 	}
 	defer s.releaseWatch(c.Principal(), observerBytes)
+	countAsStream(ctx, keepsRequest)
 	callOf(ctx).watches = true
 
 	ctx, stop := c.UntilRevoked(ctx, nil)

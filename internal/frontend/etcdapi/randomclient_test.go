@@ -44,6 +44,7 @@ const (
 const (
 	readsPromptly = "reads promptly"
 	readsSlowly   = "reads slowly"
+	pauses        = "pauses between messages"
 	leavesUnread  = "leaves streams unread"
 	freezes       = "freezes"
 	cancels       = "cancels"
@@ -184,12 +185,13 @@ func (c *randomClient) freeze(ctx context.Context) {
 	<-ctx.Done()
 }
 
-// stayBusy keeps reading an empty list on a shared connection, until ctx ends.
+// stayBusy keeps reading a short list on a shared connection, until ctx ends. The connection then does not count as
+// frozen, so only the rule for unread streams can close it.
 func (c *randomClient) stayBusy(ctx context.Context) {
 	for c.sharesConn() && wait.Sleep(ctx, 100*time.Millisecond) == nil {
-		err := c.list(ctx, randomCall{})
+		err := c.list(ctx, randomCall{length: shortList})
 		if err != nil && ctx.Err() == nil && !c.stopsReading() {
-			c.s.t.Errorf("%v got %v for an empty list, want success", c, err)
+			c.s.t.Errorf("%v got %v for a short list, want success", c, err)
 			return
 		}
 	}

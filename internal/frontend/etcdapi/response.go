@@ -285,6 +285,7 @@ func (c *rpcConn) releaseAll() {
 		c.releaseOutbox(out, out.bytes)
 	}
 	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
+	c.addStreamBytes(-c.mu.streams)
 	c.mu.closed = true
 	c.mu.reserved = 0
 	c.mu.used = 0

@@ -105,31 +105,59 @@ func (c *rpcConn) releaseDropped() {
 	}
 }
 
-// reservations reports whether a reservation is selected. unsent is true for a response, and false for a call, which
-// may be an idle watch.
-type reservations func(held share, unsent bool) bool
+// memoryUse is what a stuck connection has reserved memory for.
+type memoryUse int
+
+const (
+	unsentResponse  memoryUse = iota
+	unfinishedCalls           // their messages have not arrived completely
+	idleStreams               // such as watches; the connection has no other calls
+)
+
+// reservations reports whether a reservation is selected.
+type reservations func(held share, use memoryUse) bool
 
 // reclaimer returns the function for b.Reclaim. If only a principal's share is used up, and not the whole budget, the
 // function closes that principal's connections. But the share may be small only because others hold most of the memory.
-// In that case, it also closes their connections, if they have unsent responses.
+// In that case, it also closes their connections, if they have unsent responses or unfinished calls.
+//
+// Idle streams are closed only if streams alone exceed the limit for waiters. Otherwise, an eighth of the budget is free
+// again as soon as the other calls have ended.
 func (s *Server) reclaimer(b *fairshare.Budget) func(principal string, n int64) bool {
 	var nextSearch atomic.Int64
 	return func(principal string, n int64) bool {
 		exhausted := share{b, principal}.exhausted(n)
 		othersHoldMost := b.Held(principal) < b.Used()/2
-		return s.closeStuck(b.Name, &nextSearch, func(held share, unsent bool) bool {
-			inTheWay := exhausted || held.principal == principal || (unsent && othersHoldMost)
-			return held.Budget == b && inTheWay
+		return s.closeStuck(b.Name, &nextSearch, func(held share, use memoryUse) bool {
+			inTheWay := exhausted || held.principal == principal
+			switch {
+			case held.Budget != b:
+				return false
+			case use == unsentResponse:
+				return inTheWay || othersHoldMost
+			case use == unfinishedCalls:
+				return inTheWay || s.blockedByOthersCalls(principal)
+			}
+			return inTheWay && !s.streams.MayWait(held.principal)
 		})
 	}
 }
 
 // makeRoomForWaiter reports whether a share has room for another waiter, after closing stuck connections with unsent
-// responses if necessary. Waiters are refused before the budget is used up, so Budget.Reclaim would never be called.
+// responses or unfinished calls if necessary. Waiters are refused before the budget is used up, so Budget.Reclaim would
+// never be called.
 func (s *Server) makeRoomForWaiter(in share) bool {
-	responses := func(held share, unsent bool) bool { return unsent && held.Budget == in.Budget }
+	inTheWay := func(held share, use memoryUse) bool {
+		switch {
+		case held.Budget != in.Budget:
+			return false
+		case use == unfinishedCalls:
+			return held.principal == in.principal || s.blockedByOthersCalls(in.principal)
+		}
+		return use == unsentResponse
+	}
 	for !in.MayWait(in.principal) {
-		if !s.closeStuck(in.Name, &s.nextWaiterSearch, responses) {
+		if !s.closeStuck(in.Name, &s.nextWaiterSearch, inTheWay) {
 			return false
 		}
 	}
@@ -170,14 +198,18 @@ func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
 	for _, out := range c.mu.unsent {
 		call, open := c.mu.calls[out.stream]
 		unread := open && call.unreadSteps >= conns.UnreadSteps
-		if (frozen || unread) && selected(out.from, true) {
+		if (frozen || unread) && selected(out.from, unsentResponse) {
 			n += out.bytes
 		}
 	}
 
 	receiving := len(c.mu.unsent) > 0 && !frozen
 	idle := c.mu.working == 0 && c.now()-c.mu.activeAt >= idleSteps
-	if idle && !receiving && selected(c.mu.budget, false) {
+	use := unfinishedCalls
+	if c.mu.used <= c.mu.streams && c.mu.budget.Budget == &c.s.limits.Memory.Calls {
+		use = idleStreams
+	}
+	if idle && !receiving && selected(c.mu.budget, use) {
 		n += c.mu.reserved
 	}
 	return n

@@ -39,14 +39,22 @@ func newScriptedConn(t *testing.T) scriptedConn {
 	c.receive(conns.FrameHeaders, 1, "")
 	c.receive(conns.FrameHeaders, 3, "")
 
-	from := share{Budget: &s.limits.Memory.Responses}
-	from.Force("", from.Limit)
-	c.response = &reply{message: &pb.RangeResponse{}, conn: c.rpcConn, stream: 1, from: from, size: from.Limit}
-	if _, err := limitedCodec.Marshal(c.response); err != nil {
-		t.Fatal(err)
-	}
+	c.response = c.respond()
 	return c
 }
+
+// respond adds an unsent response to the first call. The response fills its budget.
+func (c scriptedConn) respond() *reply {
+	from := share{Budget: &c.s.limits.Memory.Responses}
+	from.Force("", from.Limit)
+	r := &reply{message: &pb.RangeResponse{}, conn: c.rpcConn, stream: 1, from: from, size: from.Limit}
+	if _, err := limitedCodec.Marshal(r); err != nil {
+		c.t.Fatal(err)
+	}
+	return r
+}
+
+func anyReservation(share, memoryUse) bool { return true }
 
 func (c scriptedConn) receive(kind byte, stream uint32, payload string) {
 	for _, b := range []byte(rawhttp.HTTP2Frame(kind, 0, stream, payload)) {
@@ -86,13 +94,43 @@ func TestStuckConnections(t *testing.T) {
 		c := newScriptedConn(t)
 		c.send(conns.FrameData, 1, tt.sent)
 		steps := 0
-		for ; steps < never && c.stuckBytes(func(share, bool) bool { return true }) == 0; steps++ {
+		for ; steps < never && c.stuckBytes(anyReservation) == 0; steps++ {
 			tt.eachStep(c)
 			c.s.step()
 		}
 		if steps != tt.want {
 			t.Errorf("%s: stuck after %d steps, want %d (%d means never)", tt.name, steps, tt.want, never)
 		}
+	}
+}
+
+// Short waits for separate responses do not add up, even if the responses are too small to count as progress.
+func TestSeparateWaitsAreNotStuck(t *testing.T) {
+	c := newScriptedConn(t)
+	for response := range 3 {
+		for range conns.StuckSteps - 1 {
+			c.s.step()
+		}
+		if got := c.stuckBytes(anyReservation); got != 0 {
+			t.Fatalf("during response %d, %d bytes are stuck, want none", response, got)
+		}
+		c.response.Free()
+		c.response = c.respond()
+	}
+}
+
+// The calls of a connection are not idle while it is receiving a response, however small its frames are.
+func TestReceivingConnectionIsNotIdle(t *testing.T) {
+	c := newScriptedConn(t)
+	if err := c.reserve(expired, 2*callBytes); err != nil {
+		t.Fatal(err)
+	}
+	for range idleSteps {
+		c.send(conns.FrameData, 1, 10)
+		c.s.step()
+	}
+	if got := c.stuckBytes(anyReservation); got != 0 {
+		t.Errorf("%d bytes are stuck, want none", got)
 	}
 }
 

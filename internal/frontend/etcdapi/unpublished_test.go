@@ -10,6 +10,7 @@ import (
 
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
 )
 
 // do runs a command.
@@ -76,7 +77,7 @@ func TestIdleProgressAtFirstRevision(t *testing.T) {
 // it has received.
 func TestReplayKeepsRevisionsWhole(t *testing.T) {
 	n := serve(t)
-	large := []byte(strings.Repeat("x", replayBytes/2+1))
+	large := []byte(strings.Repeat("x", watch.BatchBytes/2+1))
 	txn := &kv.Txn{}
 	for _, key := range []string{"a", "b", "c"} {
 		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: key, Value: large})

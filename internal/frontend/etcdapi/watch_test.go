@@ -360,7 +360,7 @@ func TestChosenWatchIDIsNotAssigned(t *testing.T) {
 // A replay in several parts sends each event once, and releases its watchers and memory when it is canceled.
 func TestReplayInParts(t *testing.T) {
 	n := serve(t)
-	n.put(t, "a", strings.Repeat("x", replayBytes), "a", "3")
+	n.put(t, "a", strings.Repeat("x", watch.BatchBytes), "a", "3")
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
 	w.want("0@3 created")

@@ -115,7 +115,12 @@ func (b *Budget) reserve(ctx context.Context, principal string, n, spare int64) 
 }
 
 // MayWait is like Slots.MayWait, for a request that has reserved part of this budget.
-func (b *Budget) MayWait(principal string) bool { return b.bytes.mayWait(principal, b.Limit) }
+func (b *Budget) MayWait(principal string) bool { return b.MayWaitWith(principal, 0) }
+
+// MayWaitWith returns what MayWait would return if the principal had reserved n more bytes.
+func (b *Budget) MayWaitWith(principal string, n int64) bool {
+	return b.bytes.mayWait(principal, n, b.Limit)
+}
 
 // Force reserves n bytes in any case, for memory that is already in use.
 func (b *Budget) Force(principal string, n int64) { b.bytes.add(principal, n) }

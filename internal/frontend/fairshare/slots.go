@@ -85,10 +85,15 @@ func MayWait(used, limit int64) bool {
 
 // MayWait is like the function MayWait, but also keeps part of a token's share free: the token must hold fewer than
 // half as many slots as remain free.
-func (s *Slots) MayWait(principal string, limit int) bool { return s.mayWait(principal, int64(limit)) }
+func (s *Slots) MayWait(principal string, limit int) bool {
+	return s.mayWait(principal, 0, int64(limit))
+}
 
-func (s *Slots) mayWait(principal string, limit int64) bool {
+// mayWait is MayWait for a principal that is about to take n more slots.
+func (s *Slots) mayWait(principal string, n, limit int64) bool {
 	used, held := s.add(principal, 0)
+	used += n
+	held += n
 	if principal != "" && 2*held >= limit-used {
 		return false
 	}

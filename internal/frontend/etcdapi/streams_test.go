@@ -1,0 +1,262 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/fairshare"
+	"pontoon/internal/testing/poll"
+)
+
+// holder describes a connection that has been idle for a while. Its sizes are in thousandths of Memory.Calls.
+type holder struct {
+	name       string // the principal, which is empty for root, then a slash and any text
+	streams    int
+	unfinished int
+}
+
+// connect opens the connection, without a network or a handler.
+func (h holder) connect(t *testing.T, s *Server) *rpcConn {
+	end, _ := net.Pipe()
+	c := s.newConn(end, nil)
+	t.Cleanup(func() { c.Close() })
+	principal, _, _ := strings.Cut(h.name, "/")
+	c.identify(principal)
+	for i := range h.streams + h.unfinished {
+		ctx := beginCall(t, c)
+		if i < h.streams {
+			countAsStream(ctx, releasesRequests)
+		}
+	}
+	s.limits.Memory.Calls.Force(principal, c.mu.used)
+	c.mu.reserved = c.mu.used
+	return c
+}
+
+// beginCall adds a call to a connection, and returns the context of its handler.
+func beginCall(t *testing.T, c *rpcConn) context.Context {
+	c.received(conns.Frame{Kind: conns.FrameHeaders, Stream: c.highest + 1})
+	ctx := context.WithValue(t.Context(), callKey{}, &call{stream: c.highest})
+	return peer.NewContext(ctx, &peer.Peer{LocalAddr: c.LocalAddr()})
+}
+
+// The count of streams decides which connections are closed for a new call, and how a new watch is refused.
+func TestShortageOfCallMemory(t *testing.T) {
+	const (
+		put, watch = false, true
+		served     = errs.Limit("")
+		passing    = errs.LimitCallMemory
+		lasting    = errs.LimitWaiters
+	)
+	for _, tt := range []struct {
+		name       string
+		holders    []holder
+		principal  string
+		waits      bool
+		want       errs.Limit
+		wantClosed []string
+	}{
+		{"a burst is closed instead of larger idle streams",
+			[]holder{{"/idle", 600, 0}, {"/burst", 0, 400}}, "", put, served, []string{"/burst"}},
+		{"idle streams beyond the limit are closed",
+			[]holder{{"/idle", 990, 0}, {"/burst", 0, 10}}, "", put, served, []string{"/idle"}},
+		{"only the streams of the user beyond its limit are closed",
+			[]holder{{"a/idle", 350, 0}, {"/idle", 400, 0}, {"/burst", 0, 250}}, "", put, served, []string{"a/idle"}},
+		{"a user's burst does not close its own idle streams",
+			[]holder{{"a/idle", 300, 0}, {"a/burst", 0, 200}}, "a", put, served, []string{"a/burst"}},
+		{"a hung sender is closed for a watch",
+			[]holder{{"/hung", 0, 900}}, "", watch, served, []string{"/hung"}},
+		{"a hung sender is closed for the first watch of a user",
+			[]holder{{"/hung", 0, 970}}, "a", watch, served, []string{"/hung"}},
+		{"a hung sender is closed for a user that holds more than the sender",
+			[]holder{{"a/idle", 300, 0}, {"/hung", 0, 200}}, "a", watch, served, []string{"/hung"}},
+		{"a watch at the total limit closes nothing",
+			[]holder{{"/idle", 848, 0}, {"/upload", 0, 100}}, "", watch, lasting, nil},
+		{"a watch at its user's limit closes nothing",
+			[]holder{{"a/idle", 323, 0}, {"/upload", 0, 100}}, "a", watch, lasting, nil},
+		{"a call at its user's limit closes nothing of others",
+			[]holder{{"a/idle", 323, 0}, {"/upload", 0, 500}}, "a", put, passing, nil},
+		{"a user's own calls are closed instead of another's upload",
+			[]holder{{"a/calls", 0, 200}, {"b/idle", 300, 0}, {"/upload", 0, 150}}, "a", watch, served, []string{"a/calls"}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			limits := frontend.Limits{Memory: fairshare.NewMemory(1000 * callBytes), MaxConns: 100}
+			s := New(1, nil, nil, limits, Monitoring{}, zap.NewNop())
+			defer s.Close()
+			open := map[string]*rpcConn{}
+			for _, h := range tt.holders {
+				open[h.name] = h.connect(t, s)
+			}
+			s.clock.Add(idleSteps)
+
+			c := holder{name: tt.principal}.connect(t, s)
+			ctx := beginCall(t, c)
+			err := c.reserve(expired, math.MaxInt64)
+			if err == nil && tt.waits {
+				err = s.checkWaiter(ctx, tt.principal)
+			}
+			var closed []string
+			for name, c := range open {
+				if c.mu.closed {
+					closed = append(closed, name)
+				}
+				c.Close()
+			}
+			if got := errs.LimitOf(err); got != tt.want || !slices.Equal(closed, tt.wantClosed) {
+				t.Errorf("the call reached the limit %q and closed %q, want %q and %q", got, closed, tt.want, tt.wantClosed)
+			}
+			if got := s.streams.Used(); got != 0 {
+				t.Errorf("closed connections count for %d bytes of streams, want 0", got)
+			}
+		})
+	}
+}
+
+// A user that fills its share with calls that keep arriving cannot have another client's slow upload closed.
+func TestOwnCallsCloseNoUpload(t *testing.T) {
+	limits := frontend.Limits{Memory: fairshare.NewMemory(1000 * callBytes), MaxConns: 100}
+	s := New(1, nil, nil, limits, Monitoring{}, zap.NewNop())
+	defer s.Close()
+	holder{name: "b/idle", streams: 300}.connect(t, s)
+	upload := holder{name: "/upload", unfinished: 10}.connect(t, s)
+	s.clock.Add(idleSteps)
+
+	c := holder{name: "a/calls", unfinished: 231}.connect(t, s)
+	err := s.checkWaiter(beginCall(t, c), "a")
+	if errs.LimitOf(err) != errs.LimitCallMemory || upload.mu.closed {
+		t.Errorf("the watch got %v, and closed the upload: %t; want a passing shortage, and false", err, upload.mu.closed)
+	}
+}
+
+// Each kind of call that can last for days counts as a stream until it ends.
+func TestWaitersCountAsStreams(t *testing.T) {
+	for kind, wait := range waiterKinds {
+		n := serve(t)
+		n.put(t, "q/1", "")
+		ctx, cancel := context.WithCancel(t.Context())
+		conn := n.dial(t, clientv3.Config{}).ActiveConnection()
+		go wait(ctx, conn)
+		poll.Until(t, kind+" to count as a stream", func() bool { return n.server.streams.Used() > callBytes })
+		cancel()
+		poll.Until(t, kind+" to stop counting", func() bool { return n.server.streams.Used() == 0 })
+	}
+}
+
+// exchange opens a stream, sends one message, and waits for the first response.
+func exchange(ctx context.Context, conn *grpc.ClientConn, method string, request proto.Message) (grpc.ClientStream, error) {
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+	if err != nil {
+		return nil, err
+	}
+	_ = stream.SendMsg(request)                              // If the stream has ended, RecvMsg returns the reason.
+	return stream, stream.RecvMsg(&pb.LeaseRevokeResponse{}) // It decodes the header of any response.
+}
+
+var watchRequest = &pb.WatchRequest{
+	RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}},
+}
+
+// Watches and renewals are told to retry, unless streams are the cause of the shortage.
+func TestStatusOfRefusedStreams(t *testing.T) {
+	tooMany := rpctypes.ErrGRPCRequestTooManyRequests
+	for _, tt := range []struct {
+		name                   string
+		calls, streams         int64 // percent of the limit
+		inFlight               int
+		wantWatch, wantRenewal error
+	}{
+		{"calls below the limit for waiters", 30, 0, 1000, nil, nil},
+		{"calls that leave no room for waiters", 40, 0, 1000, errRetryStream, nil},
+		{"calls that fill the share", 50, 0, 1000, errRetryStream, errRetryStream},
+		{"streams that leave no room for waiters", 40, 40, 1000, tooMany, nil},
+		{"streams that fill the share", 50, 50, 1000, tooMany, tooMany},
+		{"too many requests in flight", 0, 0, 0, nil, errRetryStream},
+	} {
+		n := newTestNode()
+		n.startAs(t, n, func(l *frontend.Limits) { l.MaxInFlight = tt.inFlight })
+		ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, n.token(t, "app", kv.AllRights))
+		token, _ := n.Token("app")
+		calls := &n.server.limits.Memory.Calls
+		calls.Force(token.Principal, calls.Limit*tt.calls/100)
+		n.server.streams.Force(token.Principal, calls.Limit*tt.streams/100)
+
+		conn := n.dial(t, clientv3.Config{}).ActiveConnection()
+		if _, err := exchange(ctx, conn, pb.Watch_Watch_FullMethodName, watchRequest); !errors.Is(err, tt.wantWatch) {
+			t.Errorf("%s: a watch got %v, want %v", tt.name, err, tt.wantWatch)
+		}
+		conn = n.dial(t, clientv3.Config{}).ActiveConnection()
+		_, err := exchange(ctx, conn, pb.Lease_LeaseKeepAlive_FullMethodName, &pb.LeaseKeepAliveRequest{ID: 1})
+		if !errors.Is(err, tt.wantRenewal) {
+			t.Errorf("%s: a renewal got %v, want %v", tt.name, err, tt.wantRenewal)
+		}
+	}
+}
+
+func TestJSONRenewalIsToldToRetry(t *testing.T) {
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.MaxInFlight = 0 })
+	if status, body := n.post(t, "/v3/lease/keepalive", `{"ID":1}`); status != http.StatusServiceUnavailable {
+		t.Errorf("a renewal without a free slot returned %d %s, want 503", status, body)
+	}
+}
+
+// A watch with a token that the member had to look up is not evicted by later calls without a token.
+func TestWatchWithNewTokenIsNotEvicted(t *testing.T) {
+	n := serve(t)
+	n.token(t, "admin", kv.AllRights)
+	n.server.access.Tokens = laggingTokens{n, func() error {
+		n.token(t, "new", kv.AllRights)
+		return nil
+	}}
+	ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, "ptn_new_secret")
+	stream, err := exchange(ctx, n.dial(t, clientv3.Config{}).ActiveConnection(), pb.Watch_Watch_FullMethodName, watchRequest)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for range maxUnidentified {
+		n.server.unidentified.Add(func() {})
+	}
+	n.put(t, "k", "v")
+	var r pb.WatchResponse
+	if err := stream.RecvMsg(&r); err != nil || len(r.Events) != 1 {
+		t.Errorf("the watch got %d events and %v, want the change", len(r.Events), err)
+	}
+}
+
+// A watch whose right must be looked up waits for a free slot, instead of being canceled with too many requests.
+func TestWatchWaitsToLookUpRights(t *testing.T) {
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.MaxInFlight = 1 })
+	n.token(t, "admin", kv.AllRights)
+	c := n.dial(t, clientv3.Config{Token: n.token(t, "app", kv.Rights{Grants: []kv.Grant{{Prefix: "a/"}}})})
+	slots := &n.server.access.InFlight
+	slots.Acquire("", 1)
+	time.AfterFunc(4*overloadPause, func() { slots.Release("") }) // the result is the same in either order
+
+	r := <-c.Watch(t.Context(), "b")
+	if got := fmt.Sprint(r.Err()); !strings.Contains(got, "permission denied") {
+		t.Errorf("a watch of a forbidden key got %s, want permission denied", got)
+	}
+}
