@@ -63,14 +63,13 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	}
 	principal := sender.Principal()
 	memory := int64(candidateBytes + nameCopies*len(c.name))
-	if !c.mayWait(ctx, principal) {
-		return nil, errs.LimitWaiters.Reached()
+	if err := c.accept(ctx, principal); err != nil {
+		return nil, err
 	}
 	if !c.s.acquireWatch(principal, memory) {
 		return nil, errs.LimitStreamMemory.Reached()
 	}
 	defer c.s.releaseWatch(principal, memory)
-	countAsStream(ctx, keepsRequest)
 
 	// If the caller gives up, the candidate must leave at once, before a retry can adopt its key.
 	callOf(ctx).cancelable = true
@@ -89,13 +88,13 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	return nil, err
 }
 
-// mayWait is like Server.mayWait, but also considers the memory that a large request holds.
-func (c *candidate) mayWait(ctx context.Context, principal string) bool {
+// accept is like Server.acceptWaitingStream, but also considers the memory that a large request holds.
+func (c *candidate) accept(ctx context.Context, principal string) error {
 	large := len(c.name)+len(c.value) > freeBody/2 // A smaller request needs no reservation, even in base64.
 	if large && !c.s.limits.Memory.Requests.MayWait(principal) {
-		return false
+		return errs.LimitWaiters.Reached()
 	}
-	return c.s.mayWait(ctx, principal)
+	return c.s.acceptWaitingStream(ctx, principal, candidateCall)
 }
 
 // acquireWithLease is like acquire, but grants a lease if the caller has none, and revokes that lease on error. Without

@@ -74,8 +74,10 @@ type rpcConn struct {
 		written  int64          // conns.Conn.Written at the last step of the clock
 
 		// These fields show whether the calls are idle.
-		activeAt int64 // Server.clock when a call last began or ended, a unary handler returned, or data was sent
-		working  int   // running unary handlers
+		activeAt   int64 // Server.clock when a call last began or ended, a unary handler returned, or data was sent
+		working    int   // running unary handlers
+		candidates int   // those of them that wait for a lock or an election
+		messageAt  int64 // Server.clock when a stream's message was last sent; that does not change activeAt
 
 		active    int    // calls that are being served, except those that need no token
 		slotOwner string // the principal whose slot in Server.active this connection uses while active is not zero
@@ -86,6 +88,7 @@ type rpcConn struct {
 type openCall struct {
 	arrived
 	streamBytes int64 // what the call counts for in Server.streams
+	isCandidate bool  // it is a waiting Lock or Campaign call
 	windowUsed  int64 // bytes of data that were sent, minus the client's window updates
 	dataEnd     int64 // conns.Conn.Written after the call's last data frame
 	unreadSteps int   // since that frame; see observe
@@ -173,7 +176,7 @@ type throttledReader struct {
 
 func (r throttledReader) Read(p []byte) (int, error) {
 	c := r.conn
-	if c.unreserved() > streamSlack { // a renewal must not wait for other clients' calls
+	if c.mustReserve() {
 		ctx, cancel := context.WithTimeout(context.Background(), c.s.limits.DefaultTimeout)
 		err := c.reserve(ctx, math.MaxInt64)
 		cancel()
@@ -292,7 +295,7 @@ func (c *rpcConn) endCall(stream uint32) {
 	}
 	delete(c.mu.calls, stream)
 	c.mu.used -= callBytes + call.memory()
-	c.addStreamBytes(-call.streamBytes)
+	c.uncountStream(call)
 	c.mu.activeAt = c.now()
 	c.releaseSurplus()
 }
@@ -310,6 +313,24 @@ func (c *rpcConn) unreserved() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.used - c.mu.reserved
+}
+
+// mustReserve reports whether the connection needs more memory before it may read again.
+func (c *rpcConn) mustReserve() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	unreserved := c.mu.used - c.mu.reserved
+	if c.mu.streams > 0 {
+		return unreserved > smallMessages
+	}
+	return unreserved > 0
+}
+
+// share returns the share that the connection's calls are charged to.
+func (c *rpcConn) share() share {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.budget
 }
 
 // reserve reserves the memory that the calls use beyond the reservation, but at most maxBytes. It waits until ctx ends.

@@ -132,7 +132,7 @@ func (h healthService) Check(_ context.Context, r *healthpb.HealthCheckRequest) 
 
 // Watch sends the current status, and then every change.
 func (h healthService) Watch(r *healthpb.HealthCheckRequest, out healthpb.Health_WatchServer) error {
-	countAsStream(out.Context(), keepsRequest)
+	countAsStream(out.Context(), healthStream)
 	sent := healthpb.HealthCheckResponse_UNKNOWN
 	for {
 		changed, response := h.status(r)

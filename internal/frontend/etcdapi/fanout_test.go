@@ -155,6 +155,7 @@ func TestFrozenClientsMakeRoom(t *testing.T) {
 				c.addUnsent(&reply{from: c.mu.budget, size: held})
 			} else {
 				c.mu.reserved = held
+				c.mu.streams = held
 			}
 			for range conns.StuckSteps {
 				s.step()

@@ -55,14 +55,13 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 	if err != nil {
 		return err
 	}
-	if !s.mayWait(ctx, c.Principal()) {
-		return errs.LimitWaiters.Reached()
+	if err := s.acceptWaitingStream(ctx, c.Principal(), observingStream); err != nil {
+		return err
 	}
 	if !s.acquireWatch(c.Principal(), observerBytes) {
 		return errs.LimitStreamMemory.Reached()
 	}
 	defer s.releaseWatch(c.Principal(), observerBytes)
-	countAsStream(ctx, keepsRequest)
 	callOf(ctx).watches = true
 
 	ctx, stop := c.UntilRevoked(ctx, nil)

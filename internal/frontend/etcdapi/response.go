@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
@@ -75,6 +76,11 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 		r.from.Budget = &memory.Responses
 	case call.watches:
 		r.from.Budget = &memory.SmallEvents
+	case call.path == pb.Lease_LeaseKeepAlive_FullMethodName:
+		if r.from.TryReserve(call.principal, r.size) {
+			return r, nil
+		}
+		r.from.Budget = &memory.Renewals // the stream's leases would expire while it waits for a burst to end
 	}
 	if err := s.reserveResponse(ctx, r.from, r.size); err != nil {
 		return nil, err
@@ -256,7 +262,11 @@ func (c *rpcConn) releaseUnsent(r *reply) {
 // releaseOutbox releases n of the bytes of an outbox. The caller holds c.mu.
 func (c *rpcConn) releaseOutbox(out *outbox, n int64) {
 	out.from.Release(out.from.principal, n)
-	c.mu.activeAt = c.now()
+	if call := c.mu.calls[out.stream]; call != nil && call.streamBytes > 0 {
+		c.mu.messageAt = c.now()
+	} else {
+		c.mu.activeAt = c.now()
+	}
 	out.bytes -= n
 	if out.bytes == 0 {
 		delete(c.mu.unsent, out.outboxKey)
@@ -285,7 +295,9 @@ func (c *rpcConn) releaseAll() {
 		c.releaseOutbox(out, out.bytes)
 	}
 	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
-	c.addStreamBytes(-c.mu.streams)
+	for _, call := range c.mu.calls {
+		c.uncountStream(call)
+	}
 	c.mu.closed = true
 	c.mu.reserved = 0
 	c.mu.used = 0

@@ -20,47 +20,77 @@ import (
 // The streams must not be compared with what happens to be reserved. They hold all of that for every user that only
 // watches, however far the user is from its limit.
 
-// streamSlack is added to the count for each stream. It covers a small message, such as a renewal, and makes the count
-// reach the limit before the budget does.
-const streamSlack = 512 // bytes
+// streamKind describes a call that lasts as long as its client wants.
+type streamKind struct {
+	waits        bool // it is refused at the limit for waiters
+	keepsRequest bool // it has a single request, which stays in memory until the call ends
+	unary        bool // its handler counts as working all the time
+}
 
-// Values for the second argument of countAsStream.
-const (
-	keepsRequest     = true  // the call has a single request, which stays in memory until the call ends
-	releasesRequests = false // the client sends a stream of requests
+var (
+	renewingStream  = streamKind{}
+	healthStream    = streamKind{keepsRequest: true}
+	watchingStream  = streamKind{waits: true}
+	observingStream = streamKind{waits: true, keepsRequest: true}
+	candidateCall   = streamKind{waits: true, keepsRequest: true, unary: true}
 )
 
-// countAsStream adds a call that lasts as long as its client wants to Server.streams, until the call ends. It does
-// nothing for a JSON call, which is not part of Memory.Calls.
-func countAsStream(ctx context.Context, withRequest bool) {
+// countAsStream adds a call to Server.streams until the call ends. It returns false instead if a waiting call would
+// exceed the limit. It does nothing for a JSON call, which is not part of Memory.Calls.
+func countAsStream(ctx context.Context, kind streamKind) bool {
 	c := connOf(ctx)
 	if c == nil {
-		return
+		return true
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	call, open := c.mu.calls[callOf(ctx).stream]
 	if !open {
-		return
+		return true // the handler is about to notice
 	}
-	call.streamBytes = callBytes + streamSlack
-	if withRequest {
+
+	call.streamBytes = callBytes
+	if kind.keepsRequest {
 		call.streamBytes += call.memory()
 	}
-	c.addStreamBytes(call.streamBytes)
+	call.isCandidate = kind.unary
+	if kind.unary {
+		c.mu.candidates++
+	}
+	c.mu.streams += call.streamBytes
+	c.s.streams.Force(c.mu.budget.principal, call.streamBytes)
+	if kind.waits && !c.s.streams.MayWait(c.mu.budget.principal) {
+		c.uncountStream(call)
+		return false
+	}
+	return true
 }
 
-// addStreamBytes changes what the connection counts for in Server.streams. The caller holds c.mu.
-func (c *rpcConn) addStreamBytes(n int64) {
-	if n != 0 {
-		c.mu.streams += n
-		c.s.streams.Force(c.mu.budget.principal, n)
+// uncountStream undoes countAsStream, if the call has been counted. The caller holds c.mu.
+func (c *rpcConn) uncountStream(call *openCall) {
+	if call.streamBytes == 0 {
+		return
 	}
+	if call.isCandidate {
+		c.mu.candidates--
+	}
+	c.mu.streams -= call.streamBytes
+	c.s.streams.Release(c.mu.budget.principal, call.streamBytes)
+	call.streamBytes = 0
+}
+
+// smallMessages is the memory in bytes for the messages that a connection's streams can receive without a reservation.
+// It is enough for 100 lease renewals, which therefore do not wait for other clients' calls.
+const smallMessages = callBytes / 2
+
+// hasOnlyStreams reports whether the connection has no unfinished calls or large messages. The caller holds c.mu.
+func (c *rpcConn) hasOnlyStreams() bool {
+	return c.mu.streams > 0 && c.mu.used <= c.mu.streams+smallMessages
 }
 
 // hasRoomForStream reports whether a principal could open another waiting stream if all other calls ended.
 func (s *Server) hasRoomForStream(principal string) bool {
-	return s.streams.MayWaitWith(principal, callBytes+streamSlack)
+	return s.streams.MayWaitWith(principal, callBytes)
 }
 
 // blockedByOthersCalls reports whether a principal that lacks memory in Memory.Calls may blame the unfinished calls of

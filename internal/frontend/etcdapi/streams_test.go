@@ -46,7 +46,7 @@ func (h holder) connect(t *testing.T, s *Server) *rpcConn {
 	for i := range h.streams + h.unfinished {
 		ctx := beginCall(t, c)
 		if i < h.streams {
-			countAsStream(ctx, releasesRequests)
+			countAsStream(ctx, renewingStream)
 		}
 	}
 	s.limits.Memory.Calls.Force(principal, c.mu.used)
@@ -85,20 +85,24 @@ func TestShortageOfCallMemory(t *testing.T) {
 			[]holder{{"a/idle", 350, 0}, {"/idle", 400, 0}, {"/burst", 0, 250}}, "", put, served, []string{"a/idle"}},
 		{"a user's burst does not close its own idle streams",
 			[]holder{{"a/idle", 300, 0}, {"a/burst", 0, 200}}, "a", put, served, []string{"a/burst"}},
-		{"a hung sender is closed for a watch",
-			[]holder{{"/hung", 0, 900}}, "", watch, served, []string{"/hung"}},
+		{"a watch begins beside a hung sender",
+			[]holder{{"/hung", 0, 990}}, "", watch, served, nil},
+		{"a hung sender is closed for a watch that does not fit",
+			[]holder{{"/hung", 0, 1000}}, "", watch, served, []string{"/hung"}},
 		{"a hung sender is closed for the first watch of a user",
 			[]holder{{"/hung", 0, 970}}, "a", watch, served, []string{"/hung"}},
-		{"a hung sender is closed for a user that holds more than the sender",
-			[]holder{{"a/idle", 300, 0}, {"/hung", 0, 200}}, "a", watch, served, []string{"/hung"}},
+		{"a hung sender is closed for a user with many streams",
+			[]holder{{"a/idle", 200, 0}, {"b/idle", 390, 0}, {"/hung", 0, 215}}, "a", watch, served, []string{"/hung"}},
+		{"the last watch of a user closes no upload",
+			[]holder{{"a/idle", 332, 0}, {"/upload", 0, 100}}, "a", watch, served, nil},
 		{"a watch at the total limit closes nothing",
-			[]holder{{"/idle", 848, 0}, {"/upload", 0, 100}}, "", watch, lasting, nil},
+			[]holder{{"/idle", 875, 0}, {"/upload", 0, 100}}, "", watch, lasting, nil},
 		{"a watch at its user's limit closes nothing",
-			[]holder{{"a/idle", 323, 0}, {"/upload", 0, 100}}, "a", watch, lasting, nil},
+			[]holder{{"a/idle", 333, 0}, {"/upload", 0, 100}}, "a", watch, lasting, nil},
 		{"a call at its user's limit closes nothing of others",
-			[]holder{{"a/idle", 323, 0}, {"/upload", 0, 500}}, "a", put, passing, nil},
+			[]holder{{"a/idle", 333, 0}, {"/upload", 0, 500}}, "a", put, passing, nil},
 		{"a user's own calls are closed instead of another's upload",
-			[]holder{{"a/calls", 0, 200}, {"b/idle", 300, 0}, {"/upload", 0, 150}}, "a", watch, served, []string{"a/calls"}},
+			[]holder{{"a/calls", 0, 300}, {"b/idle", 300, 0}, {"/upload", 0, 150}}, "a", watch, served, []string{"a/calls"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			limits := frontend.Limits{Memory: fairshare.NewMemory(1000 * callBytes), MaxConns: 100}
@@ -114,8 +118,9 @@ func TestShortageOfCallMemory(t *testing.T) {
 			ctx := beginCall(t, c)
 			err := c.reserve(expired, math.MaxInt64)
 			if err == nil && tt.waits {
-				err = s.checkWaiter(ctx, tt.principal)
+				err = s.acceptWaitingStream(ctx, tt.principal, watchingStream)
 			}
+			c.Close()
 			var closed []string
 			for name, c := range open {
 				if c.mu.closed {
@@ -142,10 +147,90 @@ func TestOwnCallsCloseNoUpload(t *testing.T) {
 	upload := holder{name: "/upload", unfinished: 10}.connect(t, s)
 	s.clock.Add(idleSteps)
 
-	c := holder{name: "a/calls", unfinished: 231}.connect(t, s)
-	err := s.checkWaiter(beginCall(t, c), "a")
+	c := holder{name: "a/calls", unfinished: 345}.connect(t, s)
+	beginCall(t, c)
+	err := c.reserve(expired, callBytes)
 	if errs.LimitOf(err) != errs.LimitCallMemory || upload.mu.closed {
-		t.Errorf("the watch got %v, and closed the upload: %t; want a passing shortage, and false", err, upload.mu.closed)
+		t.Errorf("the next call got %v, and closed the upload: %t; want a refusal, and false", err, upload.mu.closed)
+	}
+}
+
+// A client that hangs is found even if it waits for a lock, and its kernel accepts the events of its watch. Without
+// unfinished calls, either one keeps the connection open.
+func TestStreamsDoNotHideUnfinishedCalls(t *testing.T) {
+	uses := map[string]func(c *rpcConn){
+		"a waiting Lock call": func(c *rpcConn) {
+			c.addWorking(1)
+			countAsStream(beginCall(t, c), candidateCall)
+			c.s.clock.Add(idleSteps)
+		},
+		"a watch with events": func(c *rpcConn) {
+			ctx := beginCall(t, c)
+			countAsStream(ctx, watchingStream)
+			c.s.clock.Add(idleSteps)
+			event, err := c.s.newReply(ctx, &pb.WatchResponse{}, 0)
+			if err == nil {
+				_, err = limitedCodec.Marshal(event)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			event.Free()
+		},
+	}
+	for name, use := range uses {
+		for unfinished := range 2 {
+			s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(1 << 20)}, Monitoring{}, zap.NewNop())
+			defer s.Close()
+			c := holder{streams: 1, unfinished: unfinished}.connect(t, s)
+			use(c)
+			if got, want := c.stuckBytes(anyReservation) > 0, unfinished > 0; got != want {
+				t.Errorf("with %s and %d unfinished calls, the connection is stuck: %t, want %t", name, unfinished, got, want)
+			}
+		}
+	}
+}
+
+// An open stream keeps renewing many leases while another client's calls hold all memory.
+func TestRenewalsContinueDuringBurst(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	renewal := &pb.LeaseKeepAliveRequest{ID: 1}
+	stream, err := exchange(ctx, n.dial(t, clientv3.Config{}).ActiveConnection(), pb.Lease_LeaseKeepAlive_FullMethodName, renewal)
+	calls := &n.server.limits.Memory.Calls
+	calls.Force("", calls.Limit)
+	n.server.clock.Add(idleSteps)
+
+	const leases = 50
+	for round := range 3 {
+		for range leases {
+			err = errors.Join(err, stream.SendMsg(renewal))
+		}
+		for range leases {
+			err = errors.Join(err, stream.RecvMsg(&pb.LeaseKeepAliveResponse{}))
+		}
+		if err != nil {
+			t.Fatalf("round %d of renewals failed with %.200v, want success", round, err)
+		}
+	}
+}
+
+// While reads wait for memory, a watch must not take the memory that remains for writes.
+func TestWatchLeavesRoomBesideWaitingReads(t *testing.T) {
+	n := serve(t)
+	n.put(t, "large", strings.Repeat("v", 2*smallResponse))
+	memory := n.server.limits.Memory
+	memory.Responses.Force("", memory.Responses.Limit)
+	c := n.dial(t, clientv3.Config{})
+	go c.Get(t.Context(), "large")
+	poll.Until(t, "the read to wait", n.server.hasWaitingReads)
+
+	memory.Calls.Force("", memory.Calls.Limit*7/8)
+	_, err := exchange(t.Context(), c.ActiveConnection(), pb.Watch_Watch_FullMethodName, watchRequest)
+	if !errors.Is(err, errRetryStream) {
+		t.Errorf("the watch got %v, want %v", err, errRetryStream)
 	}
 }
 
@@ -157,7 +242,7 @@ func TestWaitersCountAsStreams(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		conn := n.dial(t, clientv3.Config{}).ActiveConnection()
 		go wait(ctx, conn)
-		poll.Until(t, kind+" to count as a stream", func() bool { return n.server.streams.Used() > callBytes })
+		poll.Until(t, kind+" to count as a stream", func() bool { return n.server.streams.Used() >= callBytes })
 		cancel()
 		poll.Until(t, kind+" to stop counting", func() bool { return n.server.streams.Used() == 0 })
 	}
@@ -186,8 +271,7 @@ func TestStatusOfRefusedStreams(t *testing.T) {
 		inFlight               int
 		wantWatch, wantRenewal error
 	}{
-		{"calls below the limit for waiters", 30, 0, 1000, nil, nil},
-		{"calls that leave no room for waiters", 40, 0, 1000, errRetryStream, nil},
+		{"calls that leave some of the share", 40, 0, 1000, nil, nil},
 		{"calls that fill the share", 50, 0, 1000, errRetryStream, errRetryStream},
 		{"streams that leave no room for waiters", 40, 40, 1000, tooMany, nil},
 		{"streams that fill the share", 50, 50, 1000, tooMany, tooMany},

@@ -144,20 +144,11 @@ func (s *Server) reclaimer(b *fairshare.Budget) func(principal string, n int64) 
 }
 
 // makeRoomForWaiter reports whether a share has room for another waiter, after closing stuck connections with unsent
-// responses or unfinished calls if necessary. Waiters are refused before the budget is used up, so Budget.Reclaim would
-// never be called.
+// responses if necessary. Waiters are refused before the budget is used up, so Budget.Reclaim would never be called.
 func (s *Server) makeRoomForWaiter(in share) bool {
-	inTheWay := func(held share, use memoryUse) bool {
-		switch {
-		case held.Budget != in.Budget:
-			return false
-		case use == unfinishedCalls:
-			return held.principal == in.principal || s.blockedByOthersCalls(in.principal)
-		}
-		return use == unsentResponse
-	}
+	responses := func(held share, use memoryUse) bool { return use == unsentResponse && held.Budget == in.Budget }
 	for !in.MayWait(in.principal) {
-		if !s.closeStuck(in.Name, &s.nextWaiterSearch, inTheWay) {
+		if !s.closeStuck(in.Name, &s.nextWaiterSearch, responses) {
 			return false
 		}
 	}
@@ -204,13 +195,19 @@ func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
 	}
 
 	receiving := len(c.mu.unsent) > 0 && !frozen
-	idle := c.mu.working == 0 && c.now()-c.mu.activeAt >= idleSteps
-	use := unfinishedCalls
-	if c.mu.used <= c.mu.streams && c.mu.budget.Budget == &c.s.limits.Memory.Calls {
-		use = idleStreams
-	}
+	use, idle := c.idleCalls()
 	if idle && !receiving && selected(c.mu.budget, use) {
 		n += c.mu.reserved
 	}
 	return n
+}
+
+// idleCalls returns what the connection's calls use their memory for, and whether they are idle. Streams that are in use
+// keep a connection open only if it has no unfinished calls: a client that hangs still seems to receive small events,
+// and to wait for its locks. The caller holds c.mu.
+func (c *rpcConn) idleCalls() (use memoryUse, idle bool) {
+	if c.hasOnlyStreams() && c.mu.budget.Budget == &c.s.limits.Memory.Calls {
+		return idleStreams, c.mu.working == 0 && c.now()-max(c.mu.activeAt, c.mu.messageAt) >= idleSteps
+	}
+	return unfinishedCalls, c.mu.working <= c.mu.candidates && c.now()-c.mu.activeAt >= idleSteps
 }

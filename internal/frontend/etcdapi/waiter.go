@@ -7,33 +7,49 @@ import (
 	"pontoon/internal/frontend/fairshare"
 )
 
-// mayWait reports whether checkWaiter accepts a call.
+// mayWait reports whether a call other than a stream may start waiting for other clients. It checks the limits that the
+// call already counts toward; see fairshare.MayWait.
 func (s *Server) mayWait(ctx context.Context, principal string) bool {
-	return s.checkWaiter(ctx, principal) == nil
+	c := connOf(ctx)
+	return s.hasSlotsForWaiter(c, principal) && (c == nil || s.makeRoomForWaiter(c.share()))
 }
 
-// checkWaiter returns errs.Overloaded if a call may not start waiting for other clients. It checks the limits that the
-// call already counts toward; see fairshare.MayWait. The limit is errs.LimitCallMemory if the shortage passes by itself.
-func (s *Server) checkWaiter(ctx context.Context, principal string) error {
-	if !s.active.MayWait(principal, s.limits.MaxConns) {
-		return errs.LimitWaiters.Reached()
-	}
+// acceptWaitingStream counts a watch or a similar call as a stream, or returns errs.Overloaded. The limit is
+// errs.LimitCallMemory if the shortage passes by itself.
+//
+// Calls that end soon do not keep the stream out, because they cannot block writes for long. Reads that wait for memory
+// can, so together with them, streams must leave room in Memory.Calls.
+func (s *Server) acceptWaitingStream(ctx context.Context, principal string, kind streamKind) error {
 	c := connOf(ctx)
-	if c == nil {
-		return nil
-	}
-
-	c.mu.Lock()
-	budget := c.mu.budget
-	calls := len(c.mu.calls)
-	c.mu.Unlock()
-	if !fairshare.MayWait(int64(calls), int64(s.maxConnCalls())) || !s.hasRoomForStream(budget.principal) {
+	switch {
+	case !s.hasSlotsForWaiter(c, principal):
 		return errs.LimitWaiters.Reached()
-	}
-	if !s.makeRoomForWaiter(budget) {
+	case c == nil:
+		return nil
+	case s.hasWaitingReads() && s.hasRoomForStream(c.share().principal) && !s.makeRoomForWaiter(c.share()):
 		return errs.LimitCallMemory.Reached()
+	case !countAsStream(ctx, kind):
+		return errs.LimitWaiters.Reached()
 	}
 	return nil
+}
+
+// hasSlotsForWaiter checks the limits on connections, and on the calls of c, which is nil for a JSON call.
+func (s *Server) hasSlotsForWaiter(c *rpcConn, principal string) bool {
+	if !s.active.MayWait(principal, s.limits.MaxConns) {
+		return false
+	}
+	if c == nil {
+		return true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return fairshare.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
+}
+
+func (s *Server) hasWaitingReads() bool {
+	m := s.limits.Memory
+	return m.Results.WaitingClaims()+m.Responses.WaitingClaims()+m.SmallReads.WaitingClaims() > 0
 }
 
 // acquireWatch reserves n bytes for a watch or another waiter, and reports whether they were available. If so, the

@@ -19,7 +19,7 @@ type Memory struct {
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
 	Calls     Budget // the same for gRPC, including small responses, except those to reads and watches
-	Renewals  Budget // leases that a stream of etcd's API renews together
+	Renewals  Budget // leases that a stream of etcd's API renews together, and their responses while Calls is full
 	Public    Budget // gRPC calls that need no token
 
 	// SmallReads is for small responses to gRPC reads. In Calls, a burst of them would leave no room for writes.
@@ -37,7 +37,7 @@ func NewMemory(limit int64) *Memory {
 		Responses: Budget{Name: errs.LimitResponseMemory, Limit: limit},
 		Streams:   Budget{Name: errs.LimitStreamMemory, Limit: limit},
 		Calls:     Budget{Name: errs.LimitCallMemory, Limit: limit},
-		Renewals:  Budget{Limit: limit / 8},
+		Renewals:  Budget{Name: errs.LimitResponseMemory, Limit: limit / 8},
 		Public:    Budget{Name: errs.LimitUnidentified, Limit: limit / 8},
 
 		SmallReads:  Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
