@@ -52,10 +52,11 @@ func New(o Options) *Changer { return &Changer{o: o} }
 
 // Change asks the leader to make a change, and returns when this member knows about it. made is false if there
 // was nothing to change. If the leader fails before it has responded, the next one gets the request: repeating a change
-// has no effect.
+// has no effect. A promotion is retried for an election timeout, so that the learner has time to catch up.
 func (c *Changer) Change(ctx context.Context, change membership.TableChange) (made bool, err error) {
 	change.Version = membership.ChangeVersion
-	mayBeMade := false // a leader has received the request, but has not responded
+	mayBeMade := false        // a leader has received the request, but has not responded
+	var behindSince time.Time // when a leader first reported that the learner is behind
 	for {
 		err := c.o.Node.CatchUp(ctx) // so that there is a leader, and this member's table is current
 		isCutOff := errors.Is(err, errs.NoLeader) || errors.Is(err, errs.Outdated) || errors.Is(err, errs.DiskHangs)
@@ -67,6 +68,11 @@ func (c *Changer) Change(ctx context.Context, change membership.TableChange) (ma
 				change.Was = &current // so that a delayed copy of this change cannot undo a later update
 			}
 			err = c.askLeader(ctx, change)
+		}
+
+		isBehind := errors.Is(err, errs.LearnerBehind)
+		if isBehind && behindSince.IsZero() {
+			behindSince = time.Now()
 		}
 
 		switch {
@@ -81,6 +87,8 @@ func (c *Changer) Change(ctx context.Context, change membership.TableChange) (ma
 			// Retry, because this error would tell the client that nothing has changed.
 		case errors.Is(err, errs.NoLeader), errors.Is(err, errs.ReadTimeout), errors.Is(err, membership.ErrConflict):
 			// Retry, because this attempt had no effect, and the cause is temporary.
+		case isBehind && time.Since(behindSince) < consensus.ResponseTimeout(c.o.Config.ElectionTimeout()):
+			// Retry from here, because the leader could make no other change while it waited.
 		case mayBeMade: // the earlier attempt may even be the reason for this refusal
 			return false, errs.OutcomeUnknown(err)
 		default:
@@ -88,8 +96,11 @@ func (c *Changer) Change(ctx context.Context, change membership.TableChange) (ma
 		}
 
 		if !c.pauseBeforeRetry(ctx) {
-			if mayBeMade {
+			switch {
+			case mayBeMade:
 				return false, errs.CommitTimeout
+			case isBehind:
+				return false, err
 			}
 			return false, errs.NotProposed
 		}
