@@ -1,8 +1,10 @@
 package kv
 
 import (
+	"bytes"
 	"fmt"
 	"math"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -101,6 +103,69 @@ func (m *machine) quota(t *rapid.T) {
 
 // A command that takes its sender's usage above the limits is refused. If that is certain in advance, it is refused
 // early.
+// A member that restarts forgets the prefixes that no token needs anymore. It must still decide every command like one
+// that keeps running.
+func TestQuotasAfterRestart(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		running := NewState()
+		restarted := NewState()
+		for range 80 {
+			batch := &Batch{Commands: []Command{drawQuotaCommand(t, running)}}
+			want := running.Apply(running.Applied()+1, batch, nil)[0]
+			got := restarted.Apply(restarted.Applied()+1, batch, nil)[0]
+			if resultText(got) != resultText(want) || restarted.Hash() != running.Hash() {
+				t.Fatalf("%+v returned %+v after a restart, want %+v and the same hash", batch.Commands[0], got, want)
+			}
+			if got, want := restarted.Tokens(), running.Tokens(); !reflect.DeepEqual(got, want) {
+				t.Fatalf("after a restart, the tokens and their usage are %+v, want %+v", got, want)
+			}
+
+			var file bytes.Buffer
+			err := WriteSnapshot(&file, nil, restarted)
+			if err == nil {
+				_, restarted, err = ReadSnapshot(&file)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
+// drawQuotaCommand returns a command that changes one of a few tokens, or the keys and leases below their prefixes.
+func drawQuotaCommand(t *rapid.T, s *State) Command {
+	name := rapid.StringMatching(`[xyz]`).Draw(t, "token")
+	key := rapid.StringMatching(`[ab]{1,3}`).Draw(t, "key")
+	limits := Limits{Keys: rapid.Int64Range(0, 3).Draw(t, "limit")}
+	rights := writes(key[1:])
+	create := createToken(name, 0, rights)
+	create.Token.Limits = limits
+	return rapid.SampledFrom([]Command{
+		create,
+		limit(name, limits),
+		setRights(name, rights),
+		setRights(name, Rights{Grants: []Grant{{}}}),
+		{Op: OpDeleteToken, Key: name},
+		put(key, "v"),
+		{Op: OpDelete, Key: key},
+		by(s, name, put(key, "v")),
+		by(s, name, Command{Op: OpGrant, TTL: time.Hour}),
+	}).Draw(t, "command")
+}
+
+// The prefixes that a token no longer needs do not accumulate.
+func TestUnusedPrefixesAreDropped(t *testing.T) {
+	s := NewState()
+	commands := []Command{createToken("app", 0, Rights{}), limit("app", Limits{Keys: 1})}
+	for i := range 100 {
+		commands = append(commands, setRights("app", writes(fmt.Sprint(i))))
+	}
+	s.Apply(1, &Batch{Commands: commands}, nil)
+	if got := len(s.usage.of); got < 1 || got > 2 {
+		t.Errorf("%d prefixes are counted, want 1 or 2", got)
+	}
+}
+
 func TestLimits(t *testing.T) {
 	s := NewClusterState()
 	create := createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}})
