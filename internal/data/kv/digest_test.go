@@ -136,9 +136,10 @@ func TestTraceCoversResults(t *testing.T) {
 		}
 		parts++
 		// The values of entries that were put or deleted are covered by the hash of the state.
-		// AlreadyCompacted and Changed are not stored, and results do not have Lease.By.
+		// AlreadyCompacted, ComparesTooMuch and Changed are not stored, and results do not have Lease.By.
 		known := slices.Contains([]string{
-			".AlreadyCompacted", ".Changed", ".Lease.By", ".Entry.Value", ".Txn.Ops[0].Entry.Value", ".Txn.Ops[1].Entry.Value",
+			".AlreadyCompacted", ".ComparesTooMuch", ".Changed", ".Lease.By",
+			".Entry.Value", ".Txn.Ops[0].Entry.Value", ".Txn.Ops[1].Entry.Value",
 		}, path)
 		if (digest() == was) != known {
 			t.Errorf("%s was changed; expected the same digest: %v", path, known)

@@ -20,15 +20,19 @@ type LeaseInfo struct {
 }
 
 // Leases returns up to limit leases in the order of their IDs, starting at the ID from, and whether there are more. now
-// is the time of the lease clock, in milliseconds.
-func (r *Replica) Leases(from int64, limit int, now int64) (page []LeaseInfo, more bool) {
+// is the time of the lease clock, in milliseconds. LeaseInfo.Keys is empty unless withKeys is set.
+func (r *Replica) Leases(from int64, limit int, withKeys bool, now int64) (page []LeaseInfo, more bool) {
 	r.RLock()
 	defer r.RUnlock()
 	listedKeys := 0
-	r.State.AscendLeases(from, MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
+	r.State.AscendLeases(from, 0, func(l kv.Lease, _ []string) bool {
 		if len(page) == limit || listedKeys > MaxListedKeys {
 			more = true
 			return false
+		}
+		var keys []string
+		if withKeys {
+			keys = r.State.LeaseKeys(l.ID, MaxLeaseKeys)
 		}
 		page = append(page, LeaseInfo{Lease: l, Remaining: l.Remaining(now), Keys: keys})
 		listedKeys += len(keys)

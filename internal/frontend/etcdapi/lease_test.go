@@ -16,6 +16,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
+	"pontoon/internal/frontend"
 )
 
 func (n *testNode) grant(t *testing.T, id int64) {
@@ -129,6 +130,60 @@ func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
 	r, err = n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 2, Keys: true})
 	if err != nil || len(r.Keys) != many {
 		t.Errorf("got %d keys, %v; want %d", len(r.GetKeys()), err, many)
+	}
+}
+
+// keyReadCounter counts the reads of leases that include their keys.
+type keyReadCounter struct {
+	*testNode
+	reads int
+}
+
+func (n *keyReadCounter) Leases(
+	ctx context.Context, from int64, limit int, o frontend.ReadOptions,
+) ([]replica.LeaseInfo, bool, error) {
+	page, more, err := n.testNode.Leases(ctx, from, limit, o)
+	if len(page[0].Keys) > 0 {
+		n.reads++
+	}
+	return page, more, err
+}
+
+// The keys of a lease are read only if the client asks for them, or if its right to see the lease depends on them.
+func TestTimeToLiveReadsKeysOnlyIfNeeded(t *testing.T) {
+	n := &keyReadCounter{testNode: newTestNode()}
+	n.startAs(t, n)
+	n.grant(t, 1)
+	n.fill(t, replica.MaxLeaseKeys+1, 1)
+	reader := func(name string, prefixes ...string) string {
+		var rights kv.Rights
+		for _, prefix := range prefixes {
+			rights.Grants = append(rights.Grants, kv.Grant{Prefix: prefix})
+		}
+		return n.token(t, name, rights)
+	}
+	most := strings.Fields("0 1 2 3 4 5 6 7 8")
+	admin := n.token(t, "admin", kv.AllRights)
+	for _, tt := range []struct {
+		token     string
+		keys      bool
+		wantTTL   int64
+		wantReads int
+	}{
+		{admin, false, 10, 0},
+		{admin, true, 10, 1},
+		{reader("everything", ""), false, 10, 0},
+		{reader("attached", append(most, "9")...), false, 10, 1},
+		{reader("most", most...), false, 0, 1},
+	} {
+		n.reads = 0
+		ctx := directCall(t)
+		callOf(ctx).Authorization = []string{"Bearer " + tt.token}
+		r, err := n.server.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: tt.keys})
+		if err != nil || r.GrantedTTL != tt.wantTTL || n.reads != tt.wantReads {
+			t.Errorf("%s, with keys: %t: the granted TTL is %d after %d reads of the keys (%v), want %d after %d",
+				tt.token, tt.keys, r.GetGrantedTTL(), n.reads, err, tt.wantTTL, tt.wantReads)
+		}
 	}
 }
 

@@ -214,6 +214,6 @@ func (n *testNode) dial(t testing.TB, c clientv3.Config) *clientv3.Client {
 }
 
 // directCall returns the context for calling a method of the server without gRPC.
-func directCall(t *testing.T) context.Context {
+func directCall(t testing.TB) context.Context {
 	return context.WithValue(t.Context(), callKey{}, &call{})
 }

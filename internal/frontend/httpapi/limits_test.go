@@ -75,6 +75,7 @@ func requestLimits() []limitRow {
 		{"body of a transaction or an atomic import", sizeText(config.MaxTxnBytes), "413"},
 		{"operations in a transaction, both branches together", countText(maxTxnOps), "400"},
 		{"comparisons in a transaction", countText(maxTxnCompares), "400"},
+		{"keys below the prefixes in these comparisons", countText(kv.MaxTxnItems), "413"},
 		{
 			"results of all gets in a transaction",
 			fmt.Sprintf("%s entries, %s unless there is only one; %s with an `Idempotency-Key`",
