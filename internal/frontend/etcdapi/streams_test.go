@@ -93,6 +93,8 @@ func TestShortageOfCallMemory(t *testing.T) {
 			[]holder{{"/hung", 0, 970}}, "a", watch, served, []string{"/hung"}},
 		{"a hung sender is closed for a user with many streams",
 			[]holder{{"a/idle", 200, 0}, {"b/idle", 390, 0}, {"/hung", 0, 215}}, "a", watch, served, []string{"/hung"}},
+		{"a user without room closes no small upload",
+			[]holder{{"a/idle", 30, 0}, {"b/idle", 835, 0}, {"/upload", 0, 10}}, "a", put, passing, nil},
 		{"the last watch of a user closes no upload",
 			[]holder{{"a/idle", 332, 0}, {"/upload", 0, 100}}, "a", watch, served, nil},
 		{"a watch at the total limit closes nothing",
@@ -144,10 +146,10 @@ func TestOwnCallsCloseNoUpload(t *testing.T) {
 	s := New(1, nil, nil, limits, Monitoring{}, zap.NewNop())
 	defer s.Close()
 	holder{name: "b/idle", streams: 300}.connect(t, s)
-	upload := holder{name: "/upload", unfinished: 10}.connect(t, s)
+	upload := holder{name: "/upload", unfinished: 20}.connect(t, s)
 	s.clock.Add(idleSteps)
 
-	c := holder{name: "a/calls", unfinished: 345}.connect(t, s)
+	c := holder{name: "a/calls", unfinished: 340}.connect(t, s)
 	beginCall(t, c)
 	err := c.reserve(expired, callBytes)
 	if errs.LimitOf(err) != errs.LimitCallMemory || upload.mu.closed {
@@ -225,9 +227,9 @@ func TestWatchLeavesRoomBesideWaitingReads(t *testing.T) {
 	memory.Responses.Force("", memory.Responses.Limit)
 	c := n.dial(t, clientv3.Config{})
 	go c.Get(t.Context(), "large")
-	poll.Until(t, "the read to wait", n.server.hasWaitingReads)
+	poll.Until(t, "the read to wait", func() bool { return memory.Responses.WaitingClaims() > 0 })
 
-	memory.Calls.Force("", memory.Calls.Limit*7/8)
+	n.server.streams.Force("", memory.Calls.Limit*7/8-callBytes)
 	_, err := exchange(t.Context(), c.ActiveConnection(), pb.Watch_Watch_FullMethodName, watchRequest)
 	if !errors.Is(err, errRetryStream) {
 		t.Errorf("the watch got %v, want %v", err, errRetryStream)

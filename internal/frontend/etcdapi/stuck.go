@@ -111,15 +111,19 @@ type memoryUse int
 const (
 	unsentResponse  memoryUse = iota
 	unfinishedCalls           // their messages have not arrived completely
+	unfinishedBurst           // the same, if they hold at least 1/burstDivisor of the budget
 	idleStreams               // such as watches; the connection has no other calls
 )
+
+// burstDivisor separates bursts from single slow uploads, which other principals must not be able to have closed.
+const burstDivisor = 64
 
 // reservations reports whether a reservation is selected.
 type reservations func(held share, use memoryUse) bool
 
 // reclaimer returns the function for b.Reclaim. If only a principal's share is used up, and not the whole budget, the
 // function closes that principal's connections. But the share may be small only because others hold most of the memory.
-// In that case, it also closes their connections, if they have unsent responses or unfinished calls.
+// In that case, it also closes their connections, if they have unsent responses or an unfinished burst.
 //
 // Idle streams are closed only if streams alone exceed the limit for waiters. Otherwise, an eighth of the budget is free
 // again as soon as the other calls have ended.
@@ -136,6 +140,8 @@ func (s *Server) reclaimer(b *fairshare.Budget) func(principal string, n int64) 
 			case use == unsentResponse:
 				return inTheWay || othersHoldMost
 			case use == unfinishedCalls:
+				return inTheWay
+			case use == unfinishedBurst:
 				return inTheWay || s.blockedByOthersCalls(principal)
 			}
 			return inTheWay && !s.streams.MayWait(held.principal)
@@ -209,5 +215,9 @@ func (c *rpcConn) idleCalls() (use memoryUse, idle bool) {
 	if c.hasOnlyStreams() && c.mu.budget.Budget == &c.s.limits.Memory.Calls {
 		return idleStreams, c.mu.working == 0 && c.now()-max(c.mu.activeAt, c.mu.messageAt) >= idleSteps
 	}
-	return unfinishedCalls, c.mu.working <= c.mu.candidates && c.now()-c.mu.activeAt >= idleSteps
+	use = unfinishedCalls
+	if c.mu.used-c.mu.streams >= c.mu.budget.Limit/burstDivisor {
+		use = unfinishedBurst
+	}
+	return use, c.mu.working <= c.mu.candidates && c.now()-c.mu.activeAt >= idleSteps
 }

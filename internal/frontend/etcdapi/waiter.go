@@ -26,7 +26,7 @@ func (s *Server) acceptWaitingStream(ctx context.Context, principal string, kind
 		return errs.LimitWaiters.Reached()
 	case c == nil:
 		return nil
-	case s.hasWaitingReads() && s.hasRoomForStream(c.share().principal) && !s.makeRoomForWaiter(c.share()):
+	case s.hasRoomForStream(c.share().principal) && !s.hasRoomBesideReads():
 		return errs.LimitCallMemory.Reached()
 	case !countAsStream(ctx, kind):
 		return errs.LimitWaiters.Reached()
@@ -47,9 +47,12 @@ func (s *Server) hasSlotsForWaiter(c *rpcConn, principal string) bool {
 	return fairshare.MayWait(int64(len(c.mu.calls)), int64(s.maxConnCalls()))
 }
 
-func (s *Server) hasWaitingReads() bool {
+// hasRoomBesideReads reports whether one more stream stays within the limit for waiters if the reads that wait for
+// memory count too.
+func (s *Server) hasRoomBesideReads() bool {
 	m := s.limits.Memory
-	return m.Results.WaitingClaims()+m.Responses.WaitingClaims()+m.SmallReads.WaitingClaims() > 0
+	reads := m.Results.WaitingClaims() + m.Responses.WaitingClaims() + m.SmallReads.WaitingClaims()
+	return fairshare.MayWait(s.streams.Used()+int64(reads+1)*callBytes, s.streams.Limit)
 }
 
 // acquireWatch reserves n bytes for a watch or another waiter, and reports whether they were available. If so, the
