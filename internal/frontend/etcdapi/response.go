@@ -119,11 +119,34 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 		}
 		return nil
 	}
-	err := s.reserve(ctx, share{&s.limits.Memory.Results, callOf(ctx).principal}, n)
+	from := share{&s.limits.Memory.Results, callOf(ctx).principal}
+	if err := from.CheckGrowth(from.principal, callOf(ctx).resultBytes.Load(), n); err != nil {
+		return err
+	}
+	err := s.reserve(ctx, from, n)
 	if err == nil {
 		callOf(ctx).resultBytes.Add(n)
 	}
 	return err
+}
+
+// resizeResults changes what reserveResult has reserved for a call to about n bytes. It is for a call that keeps many
+// results: a sorted one needs far less than it took to build, and small ones add up.
+func (s *Server) resizeResults(ctx context.Context, n int64) error {
+	call := callOf(ctx)
+	held := call.resultBytes.Load() + call.claims.resultBytes // a call uses only one of them
+	switch {
+	case n > held:
+		ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
+		defer cancel()
+		return s.reserveResult(ctx, n-held)
+	case call.reads:
+		call.claims.resultBytes = n
+	default:
+		call.resultBytes.Store(n)
+		s.limits.Memory.Results.Release(call.principal, held-n)
+	}
+	return nil
 }
 
 // releaseResults releases everything that reserveResult has reserved for a call. Call it when the response has its own
