@@ -2,6 +2,7 @@ package process
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -10,10 +11,37 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
+
+// A script can write to a new single member as soon as its port is open.
+func TestFirstWriteWaitsForStart(t *testing.T) {
+	t.Parallel()
+	for _, flags := range [][]string{
+		{"--cluster", "http://" + pontoontest.FreeAddress(t)},
+		{"--listen-peer", pontoontest.FreeAddress(t)},
+	} {
+		address := pontoontest.FreeAddress(t)
+		flags = append(flags, "--listen-client", address)
+		harness.Run(t, harness.Command(t.TempDir(), nil, pontoontest.Binary(t), flags...))
+		poll.Until(t, "the port to open", func() bool {
+			conn, err := net.Dial("tcp", address)
+			return err == nil && conn.Close() == nil
+		})
+
+		put, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+address+"/my-key?timeout=1m", nil)
+		harness.Must(t, err)
+		resp, err := http.DefaultClient.Do(put) // the harness would retry
+		harness.Must(t, err)
+		harness.Must(t, resp.Body.Close())
+		if resp.StatusCode != http.StatusNoContent {
+			t.Errorf("with %v, the first PUT returned %s, want 204", flags, resp.Status)
+		}
+	}
+}
 
 // The steps in raftexample's README work here, with the same requests and flags.
 func TestProcessRaftexampleTour(t *testing.T) {
