@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/agnivade/levenshtein"
 	"github.com/spf13/pflag"
@@ -50,7 +51,7 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 		flag = strings.TrimPrefix(flag, "-")
 		name, _, hasValue := strings.Cut(flag, "=")
 		f := fs.Lookup(name)
-		looksLong := len(name) > 1 && fs.ShorthandLookup(name[:1]) == nil
+		looksLong := len(name) > 1 && unicode.IsLetter(rune(name[0])) && fs.ShorthandLookup(name[:1]) == nil
 		if f != nil || looksLong {
 			args[i] = "--" + flag
 		}
@@ -70,6 +71,8 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		text := "unknown flag --" + unknown.GetSpecifiedName()
 		if closest := Closest(unknown.GetSpecifiedName(), names); closest != "" {
 			text += "; did you mean --" + closest + "?"
+		} else if letters := unknown.GetSpecifiedShortnames(); letters != "" { // such as a negative number
+			text = "unknown flag -" + letters
 		}
 		return errors.New(text)
 	}

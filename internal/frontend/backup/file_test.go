@@ -18,7 +18,13 @@ import (
 	"filippo.io/age"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/testing/effort"
 )
+
+func TestMain(m *testing.M) {
+	effort.IgnoreUserSettings()
+	m.Run()
+}
 
 func exportNothing(_ context.Context, w io.Writer) error {
 	_, err := io.WriteString(w, `{"end":true,"items":0,"revision":9}`+"\n")

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/testing/effort"
 	"pontoon/pontoontest"
 )
 
@@ -24,6 +25,7 @@ import (
 // in parallel as there are CPUs, because they mostly wait for processes and timers. Tests that measure speed, or keep a
 // CPU busy, are not parallel.
 func Main(m *testing.M) {
+	effort.IgnoreUserSettings()
 	_ = flag.Set("test.parallel", strconv.Itoa(4*runtime.GOMAXPROCS(0))) // cannot fail for a number
 	m.Run()                                                              // parses the command line, and sets the exit code
 }
