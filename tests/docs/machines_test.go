@@ -162,6 +162,41 @@ func TestDowngradeGuide(t *testing.T) {
 	s.runOnEach("ls /var/lib/pontoon.newer.* # → …wal")
 }
 
+// A member that was started without flags keeps its data while it grows to three machines.
+func TestGrowSingleMember(t *testing.T) {
+	t.Parallel()
+	s := newMachines(t, 3)
+	steps := s.section("runbook", "Grow one member to three machines")
+	start := func(id int, command string) {
+		if p := s.Procs[id]; p != nil {
+			p.Stop()
+		}
+		s.Run(id, harness.Command(s.path(id, "root"), nil, pontoontest.Binary(t), strings.Fields(command)[1:]...))
+	}
+	start(1, "pontoon")
+	s.Procs[1].WaitForLog("ready to serve")
+	s.runOn(1, pontoontest.Binary(t)+" put greeting hello")
+
+	s.do("go build; PATH=$PWD:$PATH")
+	s.do(steps[0] + "for id in 1 2 3; do scp cluster.secret root@10.0.0.$id: ; done")
+	start(1, steps[1])
+	s.Procs[1].WaitForLog("ready to serve")
+	for id := 2; id <= 3; id++ {
+		add := strings.NewReplacer("10.0.0.2", fmt.Sprint("10.0.0.", id), "--id 2", fmt.Sprint("--id ", id)).Replace(steps[2])
+		command := s.operator.run(add)
+		s.checkOutput(add, command)
+		start(id, command)
+		poll.Until(t, "the new member to become a voter", func() bool {
+			return !strings.Contains(s.operator.run("pontoon members"), "learner")
+		})
+	}
+	start(1, steps[3])
+	s.awaitHealthy("pontoon status")
+
+	s.Procs[1].Kill()
+	s.do("pontoon get greeting --endpoints 10.0.0.2:9121,10.0.0.3:9121 # → hello")
+}
+
 // join installs and starts a machine with the flags that pontoon members add has printed.
 func (s *machines) join(id int, command string) {
 	flags := regexp.MustCompile(`--id (\d+) --join .* --cluster (\S+)`).FindStringSubmatch(command)
