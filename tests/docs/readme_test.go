@@ -169,11 +169,12 @@ func readmeMatches(got, want string) bool {
 // readmeKey matches the maximum length of a key in docs/limits.gen.md.
 var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 
-// This test uses the prebuilt binary. TestRaftexampleHabits covers the build in start.sh.
+// This test uses the prebuilt binary. TestRaftexampleHabits covers the build in tools/start.sh.
 func TestReadmeCommands(t *testing.T) {
 	t.Parallel()
 	r := newReadmeRun(t, "go.mod", "go.sum")
-	for _, name := range []string{"start.sh", "pontoon"} {
+	harness.Must(t, os.Mkdir(filepath.Join(r.dir, "tools"), 0o700))
+	for _, name := range []string{"tools/start.sh", "pontoon"} {
 		harness.Must(t, os.Symlink(pontoontest.Binary(t), filepath.Join(r.dir, name)))
 	}
 	for _, b := range readmeBlocks(t, harness.ReadFile(t, "../../README.md")) {

@@ -9,7 +9,7 @@
 # flock(1) is not available everywhere. The lock only saves work, so it is ignored if its owner is dead, and after five
 # minutes.
 set -eu
-cd "$(dirname "$0")"
+cd "$(dirname "$0")/.."
 lock=.build.lock
 turns=1500 # of 0.2 s each
 
