@@ -235,7 +235,7 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 	}
 	c.level()
 	peers := []membership.ClusterEntry{{ID: 1, URL: peerPort(t, f)}, {ID: 4, URL: testURL(4)}}
-	b := join.Joiner{Number: 7, Log: zap.NewNop(), Cfg: config.Config{ID: 4, Cluster: peers}}
+	b := join.Joiner{InstanceID: 7, Log: zap.NewNop(), Cfg: config.Config{ID: 4, Cluster: peers}}
 	for range 2 {
 		table, err := b.Enter(c.ctx())
 		must(t, err)
@@ -243,7 +243,7 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 			t.Errorf("the table has %+v", self)
 		}
 	}
-	b.Number = 8
+	b.InstanceID = 8
 	if _, err := b.Enter(c.ctx()); !errors.Is(err, storage.ErrRefused) {
 		t.Errorf("another member with the same ID: %v", err)
 	}

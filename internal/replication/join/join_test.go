@@ -39,8 +39,8 @@ func TestJoinErrors(t *testing.T) {
 	cfg := config.Config{ID: 4}
 	cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: srv.URL}, {ID: 2, URL: down}, {ID: 4, URL: peerURL(4)}}
 	own := []membership.ClusterEntry{{ID: 4, URL: peerURL(4)}}
-	member := func(id, url, number uint64) membership.Member {
-		return membership.Member{ID: id, PeerURLs: []string{peerURL(url)}, InstanceID: number}
+	member := func(id, url, instanceID uint64) membership.Member {
+		return membership.Member{ID: id, PeerURLs: []string{peerURL(url)}, InstanceID: instanceID}
 	}
 	first := member(1, 1, 0)
 	table := func(ms ...membership.Member) transport.ClusterInfo {
@@ -62,14 +62,14 @@ func TestJoinErrors(t *testing.T) {
 		{replaced, 200, cfg, "start it with --id 20", storage.ErrRefused},
 		{table(member(4, 5, 0)), 200, cfg, "pontoon members move 4 " + peerURL(4), storage.ErrRefused},
 		{table(member(4, 4, 8)), 200, cfg, "remove it (pontoon members remove 4 ", storage.ErrRefused},
-		{transport.ClusterInfo{Member: 1, Number: 3}, 200, cfg, "without --join", nil},
+		{transport.ClusterInfo{Member: 1, InstanceID: 3}, 200, cfg, "without --join", nil},
 		{"not found", 404, cfg, "--cluster needs the peer URLs", nil},
 		{nil, 200, config.Config{ID: 4, Cluster: append(own, membership.ClusterEntry{ID: 2, URL: down})},
 			"no response from " + down, nil},
 		{nil, 200, config.Config{ID: 4, Cluster: own}, "--join requires", config.ErrUsage},
 	} {
 		response, status = tt.response, tt.status
-		_, _, err := (&Joiner{Cfg: tt.cfg, Number: 7, Log: zap.NewNop()}).queryMembers(t.Context())
+		_, _, err := (&Joiner{Cfg: tt.cfg, InstanceID: 7, Log: zap.NewNop()}).queryMembers(t.Context())
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("got %v, want %q", err, tt.want)
 		}
@@ -108,15 +108,15 @@ func TestJoinersWait(t *testing.T) {
 	all := make([]*Joiner, 2)
 	for i := range all {
 		cfg := config.Config{ID: uint64(i + 1), ClusterToken: "x"}
-		all[i] = &Joiner{Number: uint64(i + 1), MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
+		all[i] = &Joiner{InstanceID: uint64(i + 1), MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
 		peers = append(peers, membership.ClusterEntry{ID: uint64(i + 1), URL: newPeer(t, func() any { return all[i].info() })})
 	}
 	all[0].Cfg.Cluster = append(slices.Clone(peers), membership.ClusterEntry{ID: 3, URL: "http://127.0.0.1:1"})
 	all[1].Cfg.Cluster = peers
 	query := func(b *Joiner) string {
-		table, numbers, err := b.queryMembers(t.Context())
-		if table != nil || len(numbers) != 1 || err == nil {
-			t.Fatalf("table %v, numbers %v, %v", table, numbers, err)
+		table, instanceIDs, err := b.queryMembers(t.Context())
+		if table != nil || len(instanceIDs) != 1 || err == nil {
+			t.Fatalf("table %v, instanceIDs %v, %v", table, instanceIDs, err)
 		}
 		return err.Error()
 	}
@@ -138,8 +138,8 @@ func TestWrongID(t *testing.T) {
 	peers := []membership.ClusterEntry{
 		{ID: 1, URL: newPeer(t, func() any { return info[0] })}, {ID: 2, URL: newPeer(t, func() any { return info[1] })},
 	}
-	n := &Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 1, Cluster: peers}}
-	info[1] = transport.ClusterInfo{Member: 1, Number: 8, Cluster: describeCluster(&n.Cfg)}
+	n := &Joiner{InstanceID: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 1, Cluster: peers}}
+	info[1] = transport.ClusterInfo{Member: 1, InstanceID: 8, Cluster: describeCluster(&n.Cfg)}
 	want := peers[1].URL + " is the URL of member 2, but the process there runs as member 1"
 	if _, _, err := n.queryMembers(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("without a cluster: %v, want %q", err, want)
@@ -158,10 +158,10 @@ func TestWrongID(t *testing.T) {
 // A member without data that is known only from a leftover snapshot does not count toward a new cluster.
 func TestKnownMemberWithoutData(t *testing.T) {
 	cfg := config.Config{ID: 1, Cluster: []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}}}
-	url := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Number: 8, Cluster: describeCluster(&cfg)} })
-	n := &Joiner{Cfg: cfg, Number: 7, MayBootstrap: true, Known: []membership.Member{{ID: 2, PeerURLs: []string{url}}}}
-	if _, numbers, err := n.queryMembers(t.Context()); err != nil || len(numbers) != 1 {
-		t.Error(numbers, err)
+	url := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, InstanceID: 8, Cluster: describeCluster(&cfg)} })
+	n := &Joiner{Cfg: cfg, InstanceID: 7, MayBootstrap: true, Known: []membership.Member{{ID: 2, PeerURLs: []string{url}}}}
+	if _, instanceIDs, err := n.queryMembers(t.Context()); err != nil || len(instanceIDs) != 1 {
+		t.Error(instanceIDs, err)
 	}
 }
 
@@ -192,7 +192,7 @@ func TestJoinerIsRejected(t *testing.T) {
 	peers := []membership.ClusterEntry{{ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
 	table := membership.New("x", peers, map[uint64]uint64{2: 5, 3: 7})
 	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Members: table} })
-	b := Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 3, ClusterToken: "x"}}
+	b := Joiner{InstanceID: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 3, ClusterToken: "x"}}
 	b.Cfg.Cluster = []membership.ClusterEntry{
 		{ID: 1, URL: hungPeer(t)}, {ID: 2, URL: member}, {ID: 3, URL: peerURL(3)}, {ID: 4, URL: peerURL(4)},
 	}
@@ -201,7 +201,7 @@ func TestJoinerIsRejected(t *testing.T) {
 	}
 	sameMember := strings.Replace(member, "127.0.0.1", "localhost", 1)
 	b.Cfg.Cluster = append(b.Cfg.Cluster[1:], membership.ClusterEntry{ID: 5, URL: sameMember})
-	b.Number = 8
+	b.InstanceID = 8
 	_, err := b.Enter(t.Context())
 	if !errors.Is(err, storage.ErrRefused) || !strings.Contains(err.Error(), "if the data is lost") {
 		t.Errorf("with another instance ID: %v", err)

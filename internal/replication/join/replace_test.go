@@ -72,7 +72,7 @@ func TestReplace(t *testing.T) {
 		t.Cleanup(srv.Close)
 		cfg := config.Config{ID: x.id, Replace: true}
 		cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: srv.URL}, {ID: x.id, URL: peerURL(x.id)}}
-		n := &Joiner{Number: instanceID, MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
+		n := &Joiner{InstanceID: instanceID, MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
 		got, err := n.poll(t.Context())
 		if x.want == 0 {
 			if err == nil || !strings.Contains(err.Error(), "to add it") {

@@ -51,7 +51,7 @@ func (s *Starter) continueEtcd(ctx context.Context, j *Joiner) (*membership.Tabl
 		return nil, err
 	}
 	j.Cfg = *s.Cfg
-	j.Number = source.Ballot.InstanceID(j.Number)
+	j.InstanceID = source.Ballot.InstanceID(j.InstanceID)
 
 	stop := s.servePorts(serveInfo(w.info.Load), logReason)
 	table, data, err := w.run(ctx)
@@ -127,7 +127,7 @@ func (w *swap) continueAlone(ctx context.Context) (*membership.Table, *kv.State,
 	table := w.source.Table
 	self, _ := table.Get(own.Member)
 	self.Learner = false
-	self.InstanceID = w.joiner.Number
+	self.InstanceID = w.joiner.InstanceID
 	table.Removed = slices.DeleteFunc(table.IDs(), func(id uint64) bool { return id == self.ID })
 	table.Members = []membership.Member{self}
 	if len(table.Removed) > 0 {
@@ -212,10 +212,10 @@ func (w *swap) admitSupporters(own etcdswap.Ballot, round swapRound) {
 
 func (w *swap) publish(own etcdswap.Ballot) {
 	w.info.Store(&transport.ClusterInfo{
-		Member:  own.Member,
-		Number:  w.joiner.Number,
-		Cluster: fmt.Sprintf("%x of etcd", own.Cluster),
-		Ballot:  &own,
+		Member:     own.Member,
+		InstanceID: w.joiner.InstanceID,
+		Cluster:    fmt.Sprintf("%x of etcd", own.Cluster),
+		Ballot:     &own,
 	})
 }
 
@@ -231,7 +231,7 @@ type swapRound struct {
 // poll queries the other members, and joins Pontoon's cluster if it already exists.
 func (w *swap) poll(ctx context.Context) swapRound {
 	own := w.source.Ballot
-	round := swapRound{instanceIDs: map[uint64]uint64{own.Member: w.joiner.Number}, others: map[string]string{}}
+	round := swapRound{instanceIDs: map[uint64]uint64{own.Member: w.joiner.InstanceID}, others: map[string]string{}}
 	for peer := range w.Call.QueryAll(ctx, w.joiner.others()) {
 		var err error
 		switch {
@@ -246,7 +246,7 @@ func (w *swap) poll(ctx context.Context) swapRound {
 			}
 		case peer.Info != nil && peer.Info.Ballot != nil && peer.Info.Ballot.Cluster == own.Cluster:
 			round.ballots = append(round.ballots, *peer.Info.Ballot)
-			round.instanceIDs[peer.Info.Ballot.Member] = peer.Info.Number
+			round.instanceIDs[peer.Info.Ballot.Member] = peer.Info.InstanceID
 			err = describeBallot(own, peer)
 		case errors.Is(peer.Err, transport.ErrNotPontoon):
 			err = fmt.Errorf("%s still runs etcd", withScheme(w.Cfg, peer.URL))
@@ -279,7 +279,7 @@ func (w *swap) join(ctx context.Context, peer transport.QueryResult) (*membershi
 	}
 	// A restored directory has the same IDs as the original if the URLs and the cluster token are the same.
 	self, _ := table.Get(w.Cfg.ID)
-	if hasOtherInstance(self, w.joiner.Number) && !w.Cfg.Replace {
+	if hasOtherInstance(self, w.joiner.InstanceID) && !w.Cfg.Replace {
 		return nil, fmt.Errorf("%s is in a cluster in which this member had different data; to restore a snapshot, "+
 			"restore it on every member; to rejoin that cluster instead, if it is serving clients, "+
 			"start this member once with PONTOON_REPLACE=true", peer.URL)
@@ -287,7 +287,7 @@ func (w *swap) join(ctx context.Context, peer transport.QueryResult) (*membershi
 	w.joiner.OwnCluster = table.ClusterID
 
 	// A member with too little memory would make the whole cluster reject writes.
-	if self.InstanceID != w.joiner.Number && peer.Info.DataBytes > w.Cfg.MaxDataBytes {
+	if self.InstanceID != w.joiner.InstanceID && peer.Info.DataBytes > w.Cfg.MaxDataBytes {
 		return nil, etcdsnap.TooLargeError{Limit: w.Cfg.MaxDataBytes}
 	}
 	joined, err := w.joiner.join(ctx, peer.URL, table)

@@ -95,7 +95,7 @@ func (s *swapSite) publish(ballot etcdswap.Ballot) {
 	ballot.Cluster = etcdClusterID
 	ballot.Term = etcdTerm
 	ballot.Voters = []uint64{1, 2, 3}
-	info := &transport.ClusterInfo{Member: ballot.Member, Number: 100 + ballot.Member, Ballot: &ballot}
+	info := &transport.ClusterInfo{Member: ballot.Member, InstanceID: 100 + ballot.Member, Ballot: &ballot}
 	s.responses[ballot.Member].Store(info)
 }
 
@@ -168,7 +168,7 @@ func TestSwapSupportEndsWhenLogChanges(t *testing.T) {
 		s := newSwapSite(t)
 		s.writeEtcdFiles(5)
 		_, supporter := s.attempt()
-		created := membership.New("x", s.peers, map[uint64]uint64{1: supporter.Number, 2: 102})
+		created := membership.New("x", s.peers, map[uint64]uint64{1: supporter.InstanceID, 2: 102})
 		created.Continues = []uint64{etcdClusterID}
 		s.responses[2].Store(&transport.ClusterInfo{Member: 2, Members: created})
 

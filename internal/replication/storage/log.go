@@ -58,10 +58,10 @@ type Metadata struct {
 	Owner
 	// Joined is set if the member was added to an existing cluster. Its log may then start without a
 	// snapshot, because the leader sends the first one.
-	Joined bool   `json:"joined,omitempty"`
-	Number uint64 `json:"number,string,omitempty"` // instance ID of the data directory, see membership.Member
-	Salt   uint64 `json:"salt,string"`             // the salt of the entry headers in this log
-	Writes uint64 `json:"writes,omitempty"`        // write count of the logs that this one replaced; never reset
+	Joined     bool   `json:"joined,omitempty"`
+	InstanceID uint64 `json:"number,string,omitempty"` // instance ID of the data directory, see membership.Member
+	Salt       uint64 `json:"salt,string"`             // the salt of the entry headers in this log
+	Writes     uint64 `json:"writes,omitempty"`        // write count of the logs that this one replaced; never reset
 }
 
 // raftLog is a wal that counts its writes.

@@ -72,8 +72,8 @@ func TestSucceed(t *testing.T) {
 		if got := ReadOwner(d.Dir); got != owner {
 			t.Errorf("ReadOwner returned %+v, want %+v", got, owner)
 		}
-		if r.Meta.Number != 77 {
-			t.Errorf("member %d has the instance ID %d, want 77", id, r.Meta.Number)
+		if r.Meta.InstanceID != 77 {
+			t.Errorf("member %d has the instance ID %d, want 77", id, r.Meta.InstanceID)
 		}
 		if r.Last() != 0 || r.Hard.GetTerm() != 0 {
 			t.Errorf("member %d starts at entry %d in term %d, want 0 for both", id, r.Last(), r.Hard.GetTerm())

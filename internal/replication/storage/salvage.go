@@ -101,7 +101,7 @@ func (s *Store) salvageLog(loaded *Loaded) error {
 		add(e)
 	}
 
-	loaded.Meta = Metadata{Version: 1, Owner: ReadOwner(s.Dir), Number: content.meta.Number}
+	loaded.Meta = Metadata{Version: 1, Owner: ReadOwner(s.Dir), InstanceID: content.meta.InstanceID}
 	term := max(content.hard.GetTerm(), loaded.LastTerm())
 	commit := max(content.hard.GetCommit(), loaded.Snap.Index)
 	commit = min(commit, loaded.Last())

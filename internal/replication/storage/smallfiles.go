@@ -134,18 +134,18 @@ func SyncName(path string) error {
 	return err
 }
 
-// MemberNumber returns the random instance ID of a member without data, and creates it if it does
+// InstanceID returns the random instance ID of a member without data, and creates it if it does
 // not exist or is damaged. See membership.Member.
-func (s *Store) MemberNumber() (uint64, error) {
-	var number uint64
-	err := readJSON(s.NumberPath(), &number)
+func (s *Store) InstanceID() (uint64, error) {
+	var id uint64
+	err := readJSON(s.InstanceIDPath(), &id)
 	needsNew := errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadFormat)
 	if !needsNew {
-		return number, err
+		return id, err
 	}
-	number = rand.Uint64() | 1 // never 0, which means that a member has not started yet
-	return number, writeJSON(s.NumberPath(), number)
+	id = rand.Uint64() | 1 // never 0, which means that a member has not started yet
+	return id, writeJSON(s.InstanceIDPath(), id)
 }
 
-// NumberPath returns the path of the file that contains the instance ID.
-func (s *Store) NumberPath() string { return filepath.Join(s.Dir, "number") }
+// InstanceIDPath returns the path of the file that contains the instance ID.
+func (s *Store) InstanceIDPath() string { return filepath.Join(s.Dir, "number") }

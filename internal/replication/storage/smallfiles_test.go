@@ -58,21 +58,21 @@ func FuzzVerifyChecksum(f *testing.F) {
 }
 
 // The instance ID is kept across restarts, and replaced if its file is damaged.
-func TestMemberNumber(t *testing.T) {
+func TestInstanceID(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
-	number := func() uint64 {
-		n, err := d.MemberNumber()
+	instanceID := func() uint64 {
+		n, err := d.InstanceID()
 		if err != nil || n == 0 {
 			t.Fatal(n, err)
 		}
 		return n
 	}
-	first := number()
-	if again := number(); again != first {
+	first := instanceID()
+	if again := instanceID(); again != first {
 		t.Errorf("%d, then %d", first, again)
 	}
-	must(t, os.WriteFile(d.NumberPath(), []byte("12 3"), 0o600))
-	if again := number(); again == first || again == 12 {
+	must(t, os.WriteFile(d.InstanceIDPath(), []byte("12 3"), 0o600))
+	if again := instanceID(); again == first || again == 12 {
 		t.Errorf("%d, although the file was damaged", again)
 	}
 }

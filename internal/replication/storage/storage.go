@@ -326,10 +326,10 @@ func (s *Store) Bootstrap(id uint64, table *membership.Table, data *kv.State) er
 	self, _ := table.Get(id)
 	joined := data == nil
 	meta := Metadata{
-		Version: 1,
-		Owner:   Owner{ClusterID: table.ClusterID, MemberID: id, FlagID: s.FlagID},
-		Joined:  joined,
-		Number:  self.InstanceID,
+		Version:    1,
+		Owner:      Owner{ClusterID: table.ClusterID, MemberID: id, FlagID: s.FlagID},
+		Joined:     joined,
+		InstanceID: self.InstanceID,
 	}
 	s.id = id
 	s.firstData = data

@@ -145,7 +145,7 @@ func (c *cancelableContext) Err() error {
 func (w *world) admit(m *member, id uint64, table *membership.Table) {
 	m.level = max(m.level, table.Level())
 	m.bootstrap(id, table, true)
-	if err := join.CheckJoin(table, w.config(m), m.disk.meta.Number, peerURL(1)); err != nil {
+	if err := join.CheckJoin(table, w.config(m), m.disk.meta.InstanceID, peerURL(1)); err != nil {
 		w.failf("member %d may not join: %v", m.id, err)
 	}
 	w.q.After(w.faults.Between(ms, 500*ms), func() { w.restart(m) })

@@ -30,15 +30,15 @@ import (
 // It behaves like the worst real disk: Purge immediately deletes everything that it may delete, a power failure removes
 // data that was not synced, and the simulation fails if the disk is used after an error.
 type Disk struct {
-	m         *member
-	meta      storage.Metadata
-	log       engine.Log
-	snaps     map[uint64][]byte // index → complete file
-	history   recovery.StartLog
-	retired   *storage.Retirement
-	number    uint64  // instance ID of the successor, once the member has retired
-	lineage   lineage // only for the checks
-	rejoining bool    // see world.rejoin
+	m          *member
+	meta       storage.Metadata
+	log        engine.Log
+	snaps      map[uint64][]byte // index → complete file
+	history    recovery.StartLog
+	retired    *storage.Retirement
+	instanceID uint64  // instance ID of the successor, once the member has retired
+	lineage    lineage // only for the checks
+	rejoining  bool    // see world.rejoin
 
 	recorded []uint64 // snapshots that are recorded in the log, oldest first
 	failed   bool     // a write has failed: this process must not use the disk again
@@ -127,7 +127,7 @@ func snapRecord(m *raftpb.SnapshotMetadata) engine.Record {
 func (d *Disk) bootstrap(id uint64, table *membership.Table, joined bool) {
 	self, _ := table.Get(id)
 	owner := storage.Owner{ClusterID: table.ClusterID, MemberID: id}
-	d.meta = storage.Metadata{Version: 1, Owner: owner, Number: self.InstanceID, Joined: joined}
+	d.meta = storage.Metadata{Version: 1, Owner: owner, InstanceID: self.InstanceID, Joined: joined}
 	if joined {
 		return
 	}
@@ -458,7 +458,7 @@ func (d *Disk) copy() *Disk {
 		snaps:      maps.Clone(d.snaps),
 		history:    d.history,
 		retired:    d.retired,
-		number:     d.number,
+		instanceID: d.instanceID,
 		lineage:    slices.Clip(d.lineage),
 		recorded:   slices.Clone(d.recorded),
 		spoiled:    maps.Clone(d.spoiled),

@@ -169,7 +169,7 @@ func (w *world) damage(m *member) {
 // retire records a retirement on the disk of m. An operator may then remove the member before it has rejoined.
 func (w *world) retire(m *member, cause string, reason error) {
 	d := m.disk
-	d.retired, d.number = &storage.Retirement{Owner: d.meta.Owner, Reason: reason.Error()}, w.faults.Uint64()|1
+	d.retired, d.instanceID = &storage.Retirement{Owner: d.meta.Owner, Reason: reason.Error()}, w.faults.Uint64()|1
 	w.recordWrite(d)
 	w.lost = cmp.Or(w.lost, "damage")
 	w.cover.Hit("retired/" + cause)
@@ -208,7 +208,7 @@ func (w *world) rejoin(m *member) {
 // proposeChange.
 func (w *world) askToRejoin(m *member, p *process) (ended *bool) {
 	table := p.table()
-	n := &join.Joiner{Cfg: w.config(m), Number: m.disk.number, Retired: m.disk.retired, Log: zap.NewNop()}
+	n := &join.Joiner{Cfg: w.config(m), InstanceID: m.disk.instanceID, Retired: m.disk.retired, Log: zap.NewNop()}
 	if err := n.CheckRejoin(table); err != nil {
 		if errors.Is(err, storage.ErrRefused) && table.IsRemoved(m.id) && table.IDByURL(m.url) == 0 {
 			w.cover.Hit("retired/removed by an operator")

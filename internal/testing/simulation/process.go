@@ -496,7 +496,7 @@ func (w *world) mayResumeJoin(m *member) bool {
 	for _, o := range w.up() {
 		table := o.process.table()
 		m.level = max(m.level, table.Level())
-		if err := join.CheckJoin(table, w.config(m), m.disk.meta.Number, o.url); errors.Is(err, storage.ErrRefused) {
+		if err := join.CheckJoin(table, w.config(m), m.disk.meta.InstanceID, o.url); errors.Is(err, storage.ErrRefused) {
 			w.cover.Hit("join/refused")
 			if _, replaced := table.Current(m.id); replaced {
 				w.retire(m, "old ID", join.ErrReplaced)
