@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Whatever one member has acknowledged, the next request sees on another one. Members are changed by any member, too.
+// A write that one member has acknowledged is immediately visible on the others. Any member accepts membership changes.
 func TestFourRequests(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
 		c.level()

@@ -63,7 +63,7 @@ type rpcConn struct {
 		calls    map[uint32]*openCall  // by stream
 		used     int64                 // bytes of memory that the calls use
 		reserved int64                 // the part of used that is reserved in budget
-		streams  int64                 // bytes that the calls count for in Server.streams
+		streams  int64                 // bytes that the calls contribute to Server.streams
 		budget   share                 // only the reading goroutine changes it, and so needs no lock to read it
 		unsent   map[outboxKey]*outbox // includes ended calls whose responses gRPC has not freed
 
@@ -87,7 +87,7 @@ type rpcConn struct {
 // openCall is a call that has not ended.
 type openCall struct {
 	arrived
-	streamBytes int64 // what the call counts for in Server.streams
+	streamBytes int64 // bytes that the call contributes to Server.streams
 	isCandidate bool  // it is a waiting Lock or Campaign call
 	windowUsed  int64 // bytes of data that were sent, minus the client's window updates
 	dataEnd     int64 // conns.Conn.Written after the call's last data frame

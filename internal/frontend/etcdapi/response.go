@@ -131,7 +131,7 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 }
 
 // resizeResults changes what reserveResult has reserved for a call to about n bytes. It is for a call that keeps many
-// results: a sorted one needs far less than it took to build, and small ones add up.
+// results: a sorted one retains far less memory than it took to build, and small ones add up.
 func (s *Server) resizeResults(ctx context.Context, n int64) error {
 	call := callOf(ctx)
 	held := call.resultBytes.Load() + call.claims.resultBytes // a call uses only one of them

@@ -14,11 +14,11 @@ import (
 
 // Memory.Calls holds calls that end within milliseconds, and streams, which can last for days. Server.streams counts
 // the streams separately, against the same limit. If the budget runs short, this count answers one question: would the
-// streams be at the limit for waiters even if all other calls ended? If so, the shortage lasts; otherwise, it passes.
-// "Bursts of writes" in docs/decisions/limits.md lists what follows from the answer.
+// streams be at the limit for waiters even if all other calls ended? If so, the shortage is persistent; otherwise, it
+// is transient. "Bursts of writes" in docs/decisions/limits.md lists what follows from the answer.
 //
-// The streams must not be compared with what happens to be reserved. They hold all of that for every user that only
-// watches, however far the user is from its limit.
+// Compare the streams with the limit, not with the memory currently reserved. For a user that only watches, streams
+// account for all of its reserved memory, however far it is from its limit.
 
 // streamKind describes a call that lasts as long as its client wants.
 type streamKind struct {
@@ -93,9 +93,9 @@ func (s *Server) hasRoomForStream(principal string) bool {
 	return s.streams.MayWaitWith(principal, callBytes)
 }
 
-// blockedByOthersCalls reports whether a principal that lacks memory in Memory.Calls may blame the unfinished calls of
-// other principals. Without the comparison, it could fill its share with its own calls, and then have every slow upload
-// ended.
+// blockedByOthersCalls reports whether a principal's shortage in Memory.Calls is caused by the unfinished calls of
+// other principals. Without this check, a principal could fill its share with its own calls, and so cause every slow
+// upload to be aborted.
 func (s *Server) blockedByOthersCalls(principal string) bool {
 	calls := &s.limits.Memory.Calls
 	all := calls.Used() - s.streams.Used()
@@ -103,8 +103,8 @@ func (s *Server) blockedByOthersCalls(principal string) bool {
 	return own < all/2 && s.hasRoomForStream(principal)
 }
 
-// errRetryStream refuses or ends a stream during a passing shortage. etcd's Go client retries it at its next endpoint,
-// whereas too many requests would end all watches of the stream for good.
+// errRetryStream refuses or ends a stream during a transient shortage. etcd's Go client retries it at its next
+// endpoint, whereas "too many requests" would end all watches of the stream for good.
 var errRetryStream = status.Error(codes.Unavailable, "etcdserver: busy with other requests; retry later")
 
 // isResumed reports whether a call is one that clients keep open, and must be able to open again: a watch or a renewal.
@@ -115,8 +115,8 @@ func isResumed(c *call) bool {
 	return c.path == pb.Watch_Watch_FullMethodName || c.path == pb.Lease_LeaseKeepAlive_FullMethodName
 }
 
-// isPassingShortage reports whether err is caused by a limit that only short requests fill.
-func isPassingShortage(err error) bool {
+// isTransientShortage reports whether err is caused by a limit that only short requests fill.
+func isTransientShortage(err error) bool {
 	limit := errs.LimitOf(err)
 	if limit == errs.LimitWaiters || limit == errs.LimitConnections {
 		return false

@@ -66,8 +66,8 @@ func TestShortageOfCallMemory(t *testing.T) {
 	const (
 		put, watch = false, true
 		served     = errs.Limit("")
-		passing    = errs.LimitCallMemory
-		lasting    = errs.LimitWaiters
+		transient  = errs.LimitCallMemory
+		persistent = errs.LimitWaiters
 	)
 	for _, tt := range []struct {
 		name       string
@@ -94,15 +94,15 @@ func TestShortageOfCallMemory(t *testing.T) {
 		{"a hung sender is closed for a user with many streams",
 			[]holder{{"a/idle", 200, 0}, {"b/idle", 390, 0}, {"/hung", 0, 215}}, "a", watch, served, []string{"/hung"}},
 		{"a user without room closes no small upload",
-			[]holder{{"a/idle", 30, 0}, {"b/idle", 835, 0}, {"/upload", 0, 10}}, "a", put, passing, nil},
+			[]holder{{"a/idle", 30, 0}, {"b/idle", 835, 0}, {"/upload", 0, 10}}, "a", put, transient, nil},
 		{"the last watch of a user closes no upload",
 			[]holder{{"a/idle", 332, 0}, {"/upload", 0, 100}}, "a", watch, served, nil},
 		{"a watch at the total limit closes nothing",
-			[]holder{{"/idle", 875, 0}, {"/upload", 0, 100}}, "", watch, lasting, nil},
+			[]holder{{"/idle", 875, 0}, {"/upload", 0, 100}}, "", watch, persistent, nil},
 		{"a watch at its user's limit closes nothing",
-			[]holder{{"a/idle", 333, 0}, {"/upload", 0, 100}}, "a", watch, lasting, nil},
+			[]holder{{"a/idle", 333, 0}, {"/upload", 0, 100}}, "a", watch, persistent, nil},
 		{"a call at its user's limit closes nothing of others",
-			[]holder{{"a/idle", 333, 0}, {"/upload", 0, 500}}, "a", put, passing, nil},
+			[]holder{{"a/idle", 333, 0}, {"/upload", 0, 500}}, "a", put, transient, nil},
 		{"a user's own calls are closed instead of another's upload",
 			[]holder{{"a/calls", 0, 300}, {"b/idle", 300, 0}, {"/upload", 0, 150}}, "a", watch, served, []string{"a/calls"}},
 	} {
@@ -331,7 +331,7 @@ func TestWatchWithNewTokenIsNotEvicted(t *testing.T) {
 	}
 }
 
-// A watch whose right must be looked up waits for a free slot, instead of being canceled with too many requests.
+// A watch whose right must be looked up waits for a free slot, instead of being canceled with "too many requests".
 func TestWatchWaitsToLookUpRights(t *testing.T) {
 	n := newTestNode()
 	n.startAs(t, n, func(l *frontend.Limits) { l.MaxInFlight = 1 })

@@ -115,7 +115,7 @@ const (
 	idleStreams               // such as watches; the connection has no other calls
 )
 
-// burstDivisor separates bursts from single slow uploads, which other principals must not be able to have closed.
+// burstDivisor distinguishes bursts from individual slow uploads, which other principals must not be able to abort.
 const burstDivisor = 64
 
 // reservations reports whether a reservation is selected.
@@ -125,8 +125,8 @@ type reservations func(held share, use memoryUse) bool
 // function closes that principal's connections. But the share may be small only because others hold most of the memory.
 // In that case, it also closes their connections, if they have unsent responses or an unfinished burst.
 //
-// Idle streams are closed only if streams alone exceed the limit for waiters. Otherwise, an eighth of the budget is free
-// again as soon as the other calls have ended.
+// Idle streams are closed only if streams alone exceed the limit for waiters. Otherwise, an eighth of the budget is
+// free again as soon as the other calls have ended.
 func (s *Server) reclaimer(b *fairshare.Budget) func(principal string, n int64) bool {
 	var nextSearch atomic.Int64
 	return func(principal string, n int64) bool {
@@ -208,9 +208,9 @@ func (c *rpcConn) stuckBytes(selected reservations) (n int64) {
 	return n
 }
 
-// idleCalls returns what the connection's calls use their memory for, and whether they are idle. Streams that are in use
-// keep a connection open only if it has no unfinished calls: a client that hangs still seems to receive small events,
-// and to wait for its locks. The caller holds c.mu.
+// idleCalls returns what the connection's calls use their memory for, and whether they are idle. Streams that are in
+// use keep a connection open only if it has no unfinished calls: a client that hangs still seems to receive small
+// events, and to wait for its locks. The caller holds c.mu.
 func (c *rpcConn) idleCalls() (use memoryUse, idle bool) {
 	if c.hasOnlyStreams() && c.mu.budget.Budget == &c.s.limits.Memory.Calls {
 		return idleStreams, c.mu.working == 0 && c.now()-max(c.mu.activeAt, c.mu.messageAt) >= idleSteps

@@ -15,7 +15,7 @@ func (s *Server) mayWait(ctx context.Context, principal string) bool {
 }
 
 // acceptWaitingStream counts a watch or a similar call as a stream, or returns errs.Overloaded. The limit is
-// errs.LimitCallMemory if the shortage passes by itself.
+// errs.LimitCallMemory if the shortage is transient.
 //
 // Calls that end soon do not keep the stream out, because they cannot block writes for long. Reads that wait for memory
 // can, so together with them, streams must leave room in Memory.Calls.
