@@ -272,6 +272,7 @@ func (m *soleMember) backupsAfter(d time.Duration) []api.Backup {
 // Each setting for memory, disk, history and backups has an effect that a member without the setting does not show.
 func TestSettingsTakeEffect(t *testing.T) {
 	t.Parallel()
+	//lint:ignore SA1019 Most users have such keys.
 	key, err := age.GenerateX25519Identity()
 	must(t, err)
 	otherDir := t.TempDir()

@@ -32,6 +32,7 @@ func exportNothing(_ context.Context, w io.Writer) error {
 }
 
 func newIdentity(t *testing.T) (*age.X25519Identity, string) {
+	//lint:ignore SA1019 Most users have such keys.
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
