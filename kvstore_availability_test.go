@@ -931,3 +931,47 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 		}
 	})
 }
+
+// A follower whose large batches are lost is not ready, although its no-op writes succeed. It becomes ready again once
+// its client has given up.
+func TestLostBatchesFailReadiness(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		f := c.follower()
+		value := make([]byte, 10_000)
+		c.net.Drop(func(m *raftpb.Message) bool {
+			return m.GetType() == raftpb.MsgProp && len(m.GetEntries()[0].GetData()) > len(value)
+		})
+		ready := func() bool {
+			code, _ := frontend.ReportChecks(f.store.Checks(t.Context()), true)
+			return code == http.StatusOK
+		}
+
+		for i := range 4 {
+			ctx, cancel := context.WithTimeout(t.Context(), f.store.cfg.DefaultTimeout+time.Second/3)
+			_, err := f.store.put(ctx, "k", value)
+			cancel()
+			if err == nil || ready() {
+				t.Fatalf("write %d returned %v, and the member is ready: %v; want an error and false", i, err, ready())
+			}
+		}
+		c.wait("the member to become ready", ready)
+	})
+}
+
+// On a quick network, a lost batch is repeated after about ten heartbeats.
+func TestLostBatchIsRepeated(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		f := c.follower()
+		value := make([]byte, 10_000)
+		var copies atomic.Int32
+		c.net.Drop(func(m *raftpb.Message) bool {
+			isBatch := m.GetType() == raftpb.MsgProp && len(m.GetEntries()[0].GetData()) > len(value)
+			return isBatch && copies.Add(1) == 1
+		})
+		start := time.Now()
+		must(t, f.write("k", value))
+		if took, limit := time.Since(start), 12*f.store.cfg.TickInterval; took > limit || copies.Load() != 2 {
+			t.Errorf("the write took %v and %d copies, want at most %v and 2 copies", took, copies.Load(), limit)
+		}
+	})
+}

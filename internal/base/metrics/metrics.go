@@ -43,7 +43,7 @@ func New(r prometheus.Registerer) *Events {
 	return &Events{
 		Proposals:       counter("proposals_total", "Commands proposed to raft for clients of this member."),
 		Failed:          counter("proposals_failed_total", "Commands that were not applied in time, for example for lack of a leader."),
-		Reproposed:      counter("reproposed_batches_total", "Batches proposed again because their outcome was unknown."),
+		Reproposed:      counter("reproposed_batches_total", "Batches proposed again after a loss or a change of leader."),
 		ReadIndexes:     counter("read_indexes_total", "ReadIndex requests; many reads share one."),
 		ReadRetries:     counter("read_index_retries_total", "ReadIndex requests that timed out and were repeated."),
 		DroppedMessages: counter("dropped_messages_total", "Messages from peers dropped because a queue was full."),

@@ -81,9 +81,10 @@ func (p *proposer) propose() {
 	for len(p.pendingProposals) > 0 && p.raftAccepts() {
 		p.lastProposed = p.ticks
 		m := p.pendingProposals[0]
-		p.pendingProposals = p.pendingProposals[1:]
-		p.pendingBytes -= messages.EntryBytes(m.GetEntries()...)
-		p.proposeForwarded(m)
+		if p.proposeForwarded(m) {
+			p.pendingProposals = p.pendingProposals[1:]
+			p.pendingBytes -= messages.EntryBytes(m.GetEntries()...)
+		}
 	}
 	for p.Proposals.Waiting() > 0 && p.raftAccepts() && p.canOpenBatch() {
 		b := p.Proposals.Next()
@@ -112,7 +113,7 @@ func (p *proposer) attempt() proposal.Attempt {
 	return proposal.Attempt{Tick: p.ticks, Leader: p.leadership.Lead, Term: p.leadership.Term}
 }
 
-// repropose retries the batches that the previous leader may have lost.
+// repropose repeats the batches that were lost, or that the previous leader may have lost.
 func (p *proposer) repropose() {
 	if !p.raftAccepts() {
 		return
@@ -123,30 +124,35 @@ func (p *proposer) repropose() {
 			return
 		}
 	}
+	if noop := p.Proposals.NoopWrite(p.attempt()); noop != nil {
+		p.dropped = p.node.Propose(noop) != nil
+	}
 }
 
-// receive handles a proposal that a follower has forwarded.
+// receive handles a proposal that a follower has forwarded. It must not overtake the pending ones, or the follower would
+// conclude that those were lost.
 func (p *proposer) receive(m *raftpb.Message) {
-	if p.shouldProposeNow() {
-		p.proposeForwarded(m)
-	} else {
+	mustWait := len(p.pendingProposals) > 0 || !p.shouldProposeNow()
+	if mustWait || !p.proposeForwarded(m) {
 		p.keepPending(m)
 	}
 }
 
-// proposeForwarded gives raft a follower's proposal, and keeps it for later if raft drops it.
-func (p *proposer) proposeForwarded(m *raftpb.Message) {
+// proposeForwarded gives raft a follower's proposal. It returns false if raft has dropped it, and may take it later.
+func (p *proposer) proposeForwarded(m *raftpb.Message) bool {
 	err := p.node.Step(m)
 	if errors.Is(err, raft.ErrProposalDropped) {
 		p.dropped = true
-		p.keepPending(m)
-	} else if err != nil {
+		return false
+	}
+	if err != nil {
 		p.logRejected(m, err)
 	}
+	return true
 }
 
 // keepPending keeps a forwarded proposal, because its proposer would not learn that raft has dropped it. If too many
-// are pending, the proposal is discarded, and its proposer retries after ten ticks.
+// are pending, the proposal is discarded, and its proposer repeats it once a later one has been applied.
 func (p *proposer) keepPending(m *raftpb.Message) {
 	size := messages.EntryBytes(m.GetEntries()...)
 	if len(p.pendingProposals) >= maxPendingProposals || p.pendingBytes+size > p.Config.CapBuffer(maxUncommitted) {

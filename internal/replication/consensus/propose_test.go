@@ -1,9 +1,12 @@
 package consensus
 
 import (
+	"bytes"
+	"math"
 	"testing"
 	"time"
 
+	dto "github.com/prometheus/client_model/go"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/data/kv"
@@ -260,5 +263,57 @@ func TestOldCommandWaitsForElection(t *testing.T) {
 	}
 	if len(p.Done()) == 0 {
 		t.Error("the command is still waiting")
+	}
+}
+
+// A leader appends forwarded proposals in the order of their arrival, because a follower repeats those that are
+// overtaken.
+func TestForwardedProposalsKeepTheirOrder(t *testing.T) {
+	n := newLeader(t)
+	forward := func(key string) {
+		m := message(raftpb.MsgProp, 2, 0)
+		m.Entries = []*raftpb.Entry{{Data: testBatch(key, "v")}}
+		n.Step(m)
+	}
+	before := n.last()
+	n.proposer.dropped = true
+	forward("first")
+	n.proposer.dropped = false
+	n.proposer.overlap = true
+	forward("second")
+	n.settle(t)
+
+	entries, err := n.memLog.Entries(before+1, n.last()+1, math.MaxUint64)
+	must(t, err)
+	if len(entries) != 2 || !bytes.Equal(entries[0].GetData(), testBatch("first", "v")) {
+		t.Errorf("the leader has appended %v, want the first proposal and then the second", entries)
+	}
+}
+
+// A follower without a response sends no-op writes instead of copies, and does not count them as repeated batches.
+func TestNoopWritesAreNotCounted(t *testing.T) {
+	n := newTestNode(t)
+	n.take(t, message(raftpb.MsgHeartbeat, 2, 2))
+	n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, 1000)}), n.ticks)
+	for range 35 {
+		n.take(t, message(raftpb.MsgHeartbeat, 2, 2))
+		n.Tick()
+	}
+
+	var copies, noops int
+	for _, m := range n.sent {
+		switch {
+		case m.GetType() != raftpb.MsgProp:
+		case len(m.GetEntries()[0].GetData()) > 1000:
+			copies++
+		default:
+			noops++
+		}
+	}
+	var metric dto.Metric
+	must(t, n.Metrics.Reproposed.Write(&metric))
+	repeated := metric.GetCounter().GetValue()
+	if copies != 1 || noops != 3 || repeated != 0 {
+		t.Errorf("%d copies, %d no-op writes and %v repeated batches, want 1, 3 and 0", copies, noops, repeated)
 	}
 }

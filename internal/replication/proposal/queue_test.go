@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -134,7 +135,7 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	}
 }
 
-// Batches are proposed again if the leader has changed or does not respond, unless all handlers have given up.
+// Batches are proposed again if the leader has changed, unless all handlers have given up.
 func TestOverdue(t *testing.T) {
 	tried := Attempt{Tick: 100, Leader: 2, Term: 5}
 	for name, x := range map[string]struct {
@@ -142,7 +143,7 @@ func TestOverdue(t *testing.T) {
 		want int
 	}{
 		"immediately":               {tried, 0},
-		"no response":               {Attempt{100 + retryTicks, 2, 5}, 2},
+		"no response":               {Attempt{100 + 100*retryTicks, 2, 5}, 0},
 		"new leader":                {Attempt{100, 3, 6}, 2},
 		"same leader in a new term": {Attempt{100, 2, 7}, 2},
 		"this member leads":         {Attempt{100, 1, 6}, 2},
@@ -177,6 +178,103 @@ func TestOverdue(t *testing.T) {
 	q.Next().Tried = Attempt{0, 1, 5}
 	if got := q.Overdue(Attempt{1000, 1, 5}); len(got) != 0 {
 		t.Error("a leader proposes a batch again that is in its own log")
+	}
+}
+
+// forward opens a batch with a value of the given size, which goes to leader 2 in term 5.
+func (q *Queue) forward(size int, tick uint64) *OpenBatch {
+	q.Add(put(size), tick)
+	b := q.Next()
+	b.Tried = Attempt{tick, 2, 5}
+	return b
+}
+
+// wantDue checks how many batches and no-op writes are proposed at a tick, as the raft loop does it.
+func (q *Queue) wantDue(t *testing.T, tick uint64, batches int, noop bool) {
+	t.Helper()
+	now := Attempt{tick, 2, 5}
+	again := q.Overdue(now)
+	for _, b := range again {
+		b.Tried = now
+	}
+	gotNoop := q.NoopWrite(now) != nil
+	if len(again) != batches || gotNoop != noop {
+		t.Fatalf("at tick %d, %d batches are repeated, and a no-op write is due: %v; want %d and %v",
+			tick, len(again), gotNoop, batches, noop)
+	}
+}
+
+// A batch that may only be waiting in a queue is not repeated. Nor is a copy, until a later write has overtaken it too.
+func TestOnlyOvertakenBatchesAreRepeated(t *testing.T) {
+	q := NewQueue(1, 1, 1<<20, func() {})
+	q.forward(1, 0)
+	q.wantDue(t, retryTicks-1, 0, false)
+	q.wantDue(t, retryTicks, 0, true) // number 2
+	q.wantDue(t, retryTicks+1, 0, false)
+	q.wantDue(t, 2*retryTicks, 0, true) // number 3
+
+	q.applied(2)
+	q.wantDue(t, 2*retryTicks+1, 1, false)
+	q.applied(3)                        // it was sent before the copy
+	q.wantDue(t, 4*retryTicks, 0, true) // number 4
+	q.applied(4)
+	q.wantDue(t, 4*retryTicks+1, 1, false)
+
+	q.applied(1)
+	q.wantDue(t, 100*retryTicks, 0, false)
+}
+
+// A batch from before the machine was reverted has a higher number, but does not overtake the batches of this process.
+func TestForeignBatchOvertakesNothing(t *testing.T) {
+	q := NewQueue(1, 1, 1<<20, func() {})
+	q.applied(1000)
+	q.Renew(2, kv.BatchID{Incarnation: 1, Seq: 1000})
+	q.forward(1, 0)
+	q.wantDue(t, retryTicks, 0, true)
+}
+
+// No-op writes do not hide that a client's batch keeps getting lost. Once no client is waiting, they end the problem.
+func TestNoopWritesDoNotHideFailures(t *testing.T) {
+	const limit = 5 * time.Second
+	q := NewQueue(1, 1, 1<<20, func() {})
+	now := time.Now()
+	q.Clock = func() time.Time { return now }
+	b := q.forward(1, 0)
+
+	now = now.Add(2 * limit)
+	q.wantDue(t, retryTicks, 0, true)
+	q.applied(2)
+	if q.Problem(limit) == nil {
+		t.Error("after a no-op write has overtaken a batch, there is no problem, want one")
+	}
+
+	b.Proposals[0].Abandon()
+	q.wantDue(t, 2*retryTicks, 0, true)
+	q.applied(3)
+	if err := q.Problem(limit); err != nil {
+		t.Errorf("after a no-op write without open batches, the problem is %q, want none", err)
+	}
+}
+
+// Forwarded batches count toward their limit until they are applied, even if their handlers have given up.
+func TestForwardedBytesAreBounded(t *testing.T) {
+	q := NewQueue(1, 1, 1<<30, func() {})
+	own := q.forward(maxForwardBytes, 0)
+	own.Tried.Leader = 1
+	if !q.CanOpen(false) {
+		t.Error("CanOpen refuses a batch on the leader, want no limit on its bytes")
+	}
+	q.applied(own.seq)
+
+	b := q.forward(maxForwardBytes, 0)
+	b.Proposals[0].Abandon()
+	q.wantDue(t, retryTicks, 0, true)
+	if q.CanOpen(false) {
+		t.Errorf("CanOpen allows a batch while %d bytes are forwarded, want a refusal", maxForwardBytes)
+	}
+	q.applied(b.seq)
+	if !q.CanOpen(false) {
+		t.Error("CanOpen refuses a batch after the forwarded one was applied, want it to be allowed")
 	}
 }
 
