@@ -3,6 +3,7 @@ package consensus
 import (
 	"cmp"
 	"crypto/rand"
+	"encoding/binary"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,9 +18,12 @@ import (
 //	handler:    ReadQueue.Join, then wait for ReadBatch.Done
 //	raft loop:  ReadQueue.Next returns a context → raft → ReadQueue.Answer returns the ReadBatch → ReadBatch.Finish
 //
-// Raft drops requests without an error, so each has a timeout (ReadQueue.Retry). Each request has a new random context:
-// if a retry reused the old one, a late response to the first request could pass for it, with an index that is too
-// old.
+// Raft drops requests without an error, so a batch is requested again after a timeout (ReadQueue.Retry). The leader may
+// also just be slow, so the first response to any request of a batch counts, however late it is. That is linearizable,
+// because every read in the batch began before the first request.
+//
+// A context consists of the batch's random ID and the number of the request. It is never used twice: older versions of
+// raft would take a late confirmation of one request for that of another (etcd-io/etcd#20418).
 
 // While one ReadIndex request is in flight, new reads gather in the next batch. In measurements, this gave a higher
 // throughput than more and earlier requests, with any number of clients. Requests overlap only if the leader is far
@@ -30,6 +34,15 @@ const (
 	maxTimeoutTicks = 4 * minTimeoutTicks
 )
 
+// readID identifies a batch of reads. It is random, so a response to an earlier process matches no batch of this one.
+type readID [16]byte
+
+// readIDOf returns the ID with which a context begins.
+func readIDOf(ctx []byte) (id readID) {
+	copy(id[:], ctx)
+	return id
+}
+
 // ReadBatch is a group of reads that share a ReadIndex request.
 //
 // Every read in a batch began before the batch's first request was sent: handlers can join only the open batch, and
@@ -39,13 +52,14 @@ const (
 // A batch is in one place at a time: open, waiting, or in flight. Retry moves it back from in flight to waiting.
 type ReadBatch struct {
 	Opened    time.Time // used only for a metric
-	Committed uint64    // commit index that was passed to Next; a response with a lower index is invalid
+	Committed uint64    // commit index at the first request; a response with a lower index is invalid
 
 	index       atomic.Pointer[uint64] // see Index
+	id          readID                 // set at the first request
 	leases      []int64                // to renew in memory
 	closedAt    uint64                 // tick at which the raft loop took the batch
 	requestedAt uint64                 // tick of the last request
-	seq         uint64                 // number of the last request
+	seq         uint64                 // number of the last request; zero before the first
 	err         error                  // set before done is closed
 	done        chan struct{}
 }
@@ -81,13 +95,13 @@ type ReadQueue struct {
 		closed error
 	}
 
-	waiting      []*ReadBatch          // closed, but not requested yet
-	inFlight     map[string]*ReadBatch // by context
-	lastRequest  uint64                // tick
-	overlap      bool                  // requests do not wait for earlier ones; see Rules.decideOverlap
-	tick         uint64                // of the last Retry
-	timeoutTicks uint64                // doubles after each timeout, because the leader may be far away
-	seq          uint64                // number of the last request
+	waiting      []*ReadBatch // closed, and due for a first or another request
+	inFlight     map[readID]*ReadBatch
+	lastRequest  uint64 // tick
+	overlap      bool   // requests do not wait for earlier ones; see Rules.decideOverlap
+	tick         uint64 // of the last Retry
+	timeoutTicks uint64 // doubles after each timeout, because the leader may be far away
+	seq          uint64 // number of the last request
 }
 
 // NewReadQueue returns an empty queue.
@@ -95,7 +109,7 @@ func NewReadQueue() *ReadQueue {
 	return &ReadQueue{
 		Wake:         make(chan struct{}, 1),
 		timeoutTicks: minTimeoutTicks,
-		inFlight:     map[string]*ReadBatch{},
+		inFlight:     map[readID]*ReadBatch{},
 	}
 }
 
@@ -159,41 +173,50 @@ func (q *ReadQueue) Next(now, committed uint64) []byte {
 	}
 	b := q.waiting[0]
 	q.waiting = q.waiting[1:]
-	ctx := make([]byte, 16)
-	rand.Read(ctx) // never returns an error
+	if b.seq == 0 {
+		rand.Read(b.id[:]) // never returns an error
+		b.Committed = committed
+	}
 	q.seq++
 	q.lastRequest = now
-	b.Committed = committed
 	b.requestedAt = now
 	b.seq = q.seq
-	q.inFlight[string(ctx)] = b
-	return ctx
+	q.inFlight[b.id] = b
+	return binary.BigEndian.AppendUint64(b.id[:], b.seq)
 }
 
-// Answer returns the batch that a response from raft is for. It returns nil if the request has timed out or is
-// unknown.
+// Answer returns the batch that a response from raft is for. It returns nil if that batch is unknown, has failed, or has
+// already had a response.
 func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
-	b := q.inFlight[string(ctx)]
-	if b != nil {
-		delete(q.inFlight, string(ctx))
-		if q.tick < b.requestedAt+minTimeoutTicks {
+	id := readIDOf(ctx)
+	if b := q.inFlight[id]; b != nil {
+		delete(q.inFlight, id)
+		if q.tick < b.closedAt+minTimeoutTicks {
 			q.timeoutTicks = minTimeoutTicks
 		}
+		return b
 	}
+
+	i := slices.IndexFunc(q.waiting, func(b *ReadBatch) bool { return b.seq != 0 && b.id == id })
+	if i < 0 {
+		return nil
+	}
+	b := q.waiting[i]
+	q.waiting = slices.Delete(q.waiting, i, i+1)
 	return b
 }
 
 // Leases returns the leases to renew with a request.
-func (q *ReadQueue) Leases(ctx []byte) []int64 { return q.inFlight[string(ctx)].leases }
+func (q *ReadQueue) Leases(ctx []byte) []int64 { return q.inFlight[readIDOf(ctx)].leases }
 
-// Retry cancels the requests that have timed out at tick now, or all requests, so that Next requests their batches
-// again. It returns their number.
+// Retry makes Next request batches again: those whose requests have timed out at tick now, or all that are in flight. It
+// returns their number.
 func (q *ReadQueue) Retry(now uint64, all bool) int {
 	q.tick = now
 	var lost []*ReadBatch
-	for ctx, b := range q.inFlight {
+	for id, b := range q.inFlight {
 		if all || now-b.requestedAt >= q.timeoutTicks {
-			delete(q.inFlight, ctx)
+			delete(q.inFlight, id)
 			lost = append(lost, b)
 		}
 	}

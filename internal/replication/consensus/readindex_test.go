@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"bytes"
 	"errors"
 	"testing"
 )
@@ -40,38 +41,68 @@ func TestRequestsOverlapWithDistantLeader(t *testing.T) {
 	}
 }
 
-// A lost request is repeated with a new context, and a late response to the first one is ignored.
+// A request is repeated after a timeout, with a context of its own. A response to either request counts, but only once,
+// and only for its own batch.
 func TestLostRequestIsRetried(t *testing.T) {
-	q := NewReadQueue()
-	b := q.Join()
-	ctx := q.Next(1, 7)
-	if q.Retry(minTimeoutTicks, false) != 0 || q.Retry(minTimeoutTicks+1, false) != 1 {
-		t.Error("the request timed out too early or too late")
-	}
-	again := q.Next(9, 8)
-	if string(again) == string(ctx) || q.Answer(ctx) != nil {
-		t.Error("a late response is accepted, although its index may be too old")
-	}
-	if q.Answer(again) != b || b.Committed != 8 {
-		t.Error("the response to the second request does not return the batch")
+	for _, answered := range []int{0, 1} {
+		q := NewReadQueue()
+		b := q.Join()
+		first := q.Next(1, 7)
+		if q.Retry(minTimeoutTicks, false) != 0 || q.Retry(minTimeoutTicks+1, false) != 1 {
+			t.Error("the request timed out too early or too late")
+		}
+		later := q.Join()
+		contexts := [][]byte{first, q.Next(9, 8), q.Next(10, 8)}
+		if bytes.Equal(contexts[0], contexts[1]) {
+			t.Errorf("both requests have the context %x, want different ones", first)
+		}
+
+		if got := q.Answer(contexts[answered]); got != b || b.Committed != 7 {
+			t.Errorf("response %d returns %+v, want the first batch with commit index 7", answered, got)
+		}
+		if got := q.Answer(contexts[1-answered]); got != nil {
+			t.Errorf("after response %d, the other one returns %+v, want nil", answered, got)
+		}
+		if got := q.Answer(contexts[2]); got != later {
+			t.Errorf("the response for the later batch returns %+v, want that batch", got)
+		}
 	}
 }
 
-// The timeout grows until it is longer than the time that a distant leader needs to respond.
-func TestTimeoutGrows(t *testing.T) {
+// A response that arrives between the timeout and the next request makes that request unnecessary.
+func TestLateResponseCounts(t *testing.T) {
 	q := NewReadQueue()
 	b := q.Join()
-	asked := map[uint64][]byte{} // by tick
-	for tick := uint64(1); tick < 30; tick++ {
-		q.Retry(tick, false)
-		if ctx := q.Next(tick, 7); ctx != nil {
-			asked[tick] = ctx
-		}
-		if q.Answer(asked[tick-5]) == b {
-			return
-		}
+	ctx := q.Next(1, 7)
+	q.Retry(100, false)
+	if got := q.Answer(ctx); got != b || q.Pending(101) {
+		t.Errorf("the response returns %+v, and a request is pending: %v; want the batch and false", got, q.Pending(101))
 	}
-	t.Errorf("all %d requests timed out before their responses arrived", len(asked))
+
+	q.Join()
+	q.CloseBatch(101)
+	if got := q.Answer(make([]byte, len(ctx))); got != nil {
+		t.Errorf("a response returns %+v before its first request, want nil", got)
+	}
+}
+
+// The timeout grows, so that the requests to a distant leader are not all repeated.
+func TestTimeoutGrows(t *testing.T) {
+	const roundTrip = 5
+	q := NewReadQueue()
+	asked := map[uint64][]byte{} // by tick
+	retries := 0
+	for tick := uint64(1); tick < 100; tick++ {
+		retries += q.Retry(tick, false)
+		if tick%10 == 1 {
+			q.Join()
+		}
+		asked[tick] = q.Next(tick, 7)
+		q.Answer(asked[tick-roundTrip])
+	}
+	if retries != 1 {
+		t.Errorf("%d of 10 requests were repeated, want only the first", retries)
+	}
 }
 
 func TestRefuseAndClose(t *testing.T) {
