@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/messages"
 )
 
 // noLeaderLogTicks is the interval at which the log repeats that there is no leader.
@@ -66,9 +67,33 @@ func (t *tracker) forget(id uint64) {
 	delete(t.appended, id)
 }
 
-// repeatsAppend reports whether m resends entries that the follower has had no time to acknowledge. While raft is
-// probing a follower, it repeats its append after each heartbeat response, and every batch of reads causes a heartbeat.
-// That could send megabytes per read to a follower with a hung disk.
+// maxProbeBytes leaves room for the first entry of a term, and for a few small writes. So a probe still lets a follower
+// detect that the leader has lost data (see conflictWithCommitted), and a new leader can commit with its first append.
+const maxProbeBytes = 4 << 10
+
+// shortenProbe cuts the entries of m to maxProbeBytes if m is a probe: an append to a follower whose log raft does not
+// know yet. Raft repeats a probe after each heartbeat response, so on a slow link, copies of up to 4 MiB would queue up.
+// Once the follower has accepted a probe, raft sends the remaining entries, and repeats them only after a loss.
+func (t *tracker) shortenProbe(m *raftpb.Message) {
+	if m.GetType() != raftpb.MsgApp {
+		return
+	}
+	var size int64
+	for i, e := range m.GetEntries() {
+		size += messages.EntryBytes(e)
+		if size > maxProbeBytes {
+			if t.isProbing(m.GetTo()) {
+				m.Entries = m.Entries[:i]
+			}
+			return
+		}
+	}
+}
+
+func (t *tracker) isProbing(id uint64) bool { return t.progressOf(id).State == progress.StateProbe }
+
+// repeatsAppend reports whether m is a probe with entries that the follower has had no time to acknowledge. Every batch
+// of reads causes a heartbeat, so a follower with a hung disk would otherwise get a probe for each of them.
 func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgApp || len(m.GetEntries()) == 0 {
 		return false
@@ -77,7 +102,7 @@ func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 	now := sentAt(m, t.ticks)
 	sameEntries := last.term == now.term && last.index == now.index
 	stillSyncing := now.tick-last.tick <= t.ticksIn(t.latency.reports[m.GetTo()].syncTime)
-	if sameEntries && stillSyncing {
+	if sameEntries && stillSyncing && t.isProbing(m.GetTo()) {
 		return true
 	}
 	t.appended[m.GetTo()] = now

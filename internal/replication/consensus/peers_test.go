@@ -19,6 +19,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/replication/messages"
 )
 
 // A heartbeat response confirms reads only if it is from a member, and of the current term.
@@ -222,6 +223,43 @@ func TestApplyReplacement(t *testing.T) {
 		got := n.node.Status().Config.String()
 		if res.Err != want || got != "voters=(1 3) learners=(4)" || n.Peer(2).LastContact >= 0 {
 			t.Errorf("%v, want %v; raft has %s, and member 2 is %+v", res.Err, want, got, n.Peer(2))
+		}
+	}
+}
+
+// A follower that is being probed gets a large entry once, however many heartbeat responses arrive before or together
+// with its response to the probe.
+func TestProbesAreShort(t *testing.T) {
+	const size = 100_000
+	for _, small := range []int{0, 1} { // entries that fit into a probe
+		n := newLeader(t)
+		match := n.last()
+		for range small {
+			n.append(t, 10)
+		}
+		n.append(t, size)
+		n.node.ReportUnreachable(2)
+		n.sent = nil
+		copies := func() (count int) {
+			for _, m := range n.sent {
+				if m.GetTo() == 2 && messages.EntryBytes(m.GetEntries()...) > size {
+					count++
+				}
+			}
+			return count
+		}
+
+		for range 3 {
+			n.take(t, message(raftpb.MsgHeartbeatResp, 2, n.leadership.Term))
+			n.Tick()
+		}
+		if got := copies(); got != 0 {
+			t.Errorf("with %d small entries, the probes had %d copies of the large one, want 0", small, got)
+		}
+		n.Step(message(raftpb.MsgHeartbeatResp, 2, n.leadership.Term))
+		n.acknowledge(t, 2, match+uint64(small))
+		if got := copies(); got != 1 {
+			t.Errorf("with %d small entries, the follower got %d copies of the large one, want 1", small, got)
 		}
 	}
 }

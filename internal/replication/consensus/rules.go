@@ -383,6 +383,7 @@ func (r *Rules) route(m *raftpb.Message) {
 
 // send adds a message for a peer to the next Work.
 func (r *Rules) send(m *raftpb.Message) {
+	r.tracker.shortenProbe(m)
 	if r.tracker.repeatsAppend(m) {
 		return
 	}

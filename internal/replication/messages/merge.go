@@ -25,8 +25,9 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 		covered = len(m.GetContext()) != 0 || len(before.GetContext()) == 0
 	case raftpb.MsgApp:
 		ents := before.GetEntries()
-		contiguous := before.GetIndex()+uint64(len(ents)) == m.GetIndex()
-		if !contiguous {
+		end := before.GetIndex() + uint64(len(ents))
+		if m.GetIndex() != end {
+			covered = m.GetIndex() < end // raft has gone back, and sends again what the follower still needs
 			break
 		}
 		bothHaveEntries := len(ents) > 0 && len(m.GetEntries()) > 0

@@ -7,7 +7,7 @@ import (
 )
 
 // Two appends are merged only if they are for the same peer and of the same term, and the second one continues the
-// first without a gap. The result contains everything that the two contain.
+// first without a gap. The result ends where the second one does.
 func TestMergedAppends(t *testing.T) {
 	const maxBytes = 1 << 10
 	entry := func(index, term uint64) *raftpb.Entry { return &raftpb.Entry{Index: new(index), Term: new(term)} }
@@ -31,7 +31,7 @@ func TestMergedAppends(t *testing.T) {
 		"only the commit moves": {app(2, 1, 5, 3, 4), app(2, 1, 8, 0, 8), true},
 		"after an empty one":    {app(2, 1, 8, 0, 4), app(2, 1, 8, 2, 7), true},
 		"gap":                   {app(2, 1, 5, 3, 4), app(2, 1, 9, 2, 7), false},
-		"overlap":               {app(2, 1, 5, 3, 4), app(2, 1, 7, 2, 7), false},
+		"overlap":               {app(2, 1, 5, 3, 4), app(2, 1, 7, 2, 7), true},
 		"another peer":          {app(2, 1, 5, 3, 4), app(3, 1, 8, 2, 7), false},
 		"another term":          {app(2, 1, 5, 3, 4), app(2, 2, 8, 2, 7), false},
 		"too large":             {app(2, 1, 5, 3, 4), big, false},
