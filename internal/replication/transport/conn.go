@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -77,11 +78,23 @@ func (c *conn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
+// writePart is the number of bytes that must be written within one timeout of 5 s, which takes about 0.4 Mbit/s.
+const writePart = 256 << 10
+
+// Write applies the timeout to each part of p. Otherwise, a large message would never get through a slow link.
 func (c *conn) Write(p []byte) (int, error) {
-	if err := c.write.arm(c.Conn.SetWriteDeadline, rafthttp.ConnWriteTimeout); err != nil {
-		return 0, err
+	written := 0
+	for part := range slices.Chunk(p, writePart) {
+		if err := c.write.arm(c.Conn.SetWriteDeadline, rafthttp.ConnWriteTimeout); err != nil {
+			return written, err
+		}
+		n, err := c.Conn.Write(part)
+		written += n
+		if err != nil {
+			return written, err
+		}
 	}
-	return c.Conn.Write(p)
+	return written, nil
 }
 
 // SetReadDeadline also applies to a read in progress.
