@@ -262,7 +262,7 @@ func (r *Reporter) peers(ctx context.Context, members *membership.Table) []api.P
 }
 
 // MemberStatus returns the status of any member. It returns errs.MemberNotFound for an unknown ID, and
-// errs.MemberUnreachable if the member does not respond within a second.
+// errs.MemberUnreachable if a round trip to the member takes longer than a second.
 func (r *Reporter) MemberStatus(ctx context.Context, id uint64) (api.Status, error) {
 	return r.getStatus(ctx, id, Path)
 }

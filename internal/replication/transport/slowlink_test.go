@@ -1,9 +1,11 @@
 package transport
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
+	"net/http/httptrace"
 	"os"
 	"testing"
 	"testing/synctest"
@@ -37,4 +39,32 @@ func TestWriteOnSlowLink(t *testing.T) {
 				err, took, rafthttp.ConnWriteTimeout)
 		}
 	})
+}
+
+// Connecting, the TLS handshake and the response each get the whole timeout, but no more than that.
+func TestTimeoutAppliesToEachRoundTrip(t *testing.T) {
+	const timeout, roundTrip = time.Second, 750 * time.Millisecond
+	for silentAfter := range 3 { // steps
+		synctest.Test(t, func(t *testing.T) {
+			ctx, stop := limitRoundTrips(t.Context(), timeout)
+			defer stop()
+			trace := httptrace.ContextClientTrace(ctx)
+			steps := []func(){
+				func() { trace.ConnectDone("tcp", "peer:1", nil) },
+				func() { trace.GotConn(httptrace.GotConnInfo{}) },
+			}
+			for _, step := range steps[:silentAfter] {
+				time.Sleep(roundTrip)
+				step()
+			}
+
+			start := time.Now()
+			<-ctx.Done()
+			err := connectionError(context.Cause(ctx))
+			if took := time.Since(start); took != timeout || err != errNoResponse {
+				t.Errorf("after %d steps, the call failed after %v with %q, want %v and %q",
+					silentAfter, took, err, timeout, errNoResponse)
+			}
+		})
+	}
 }
