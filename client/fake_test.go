@@ -102,6 +102,16 @@ func connect(req *http.Request) {
 	httptrace.ContextClientTrace(req.Context()).GotConn(httptrace.GotConnInfo{})
 }
 
+// confirms sends 100 Continue if the request asks for it, and then responds as m.
+func confirms(m member) member {
+	return func(req *http.Request) (*http.Response, error) {
+		if req.Header.Get("Expect") == "100-continue" {
+			httptrace.ContextClientTrace(req.Context()).Got100Continue()
+		}
+		return m(req)
+	}
+}
+
 // responds returns a member that responds with a status and a body.
 func responds(status int, body string) member {
 	return func(req *http.Request) (*http.Response, error) {

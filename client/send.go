@@ -28,6 +28,9 @@ const (
 	minAttemptTimeout = time.Second
 	maxAttemptTimeout = 5 * time.Second
 
+	// largeWriteBytes is the size from which a copy of a write can slow down the cluster. See request.confirmedTimeout.
+	largeWriteBytes = 4 << 10
+
 	// longAttemptTimeout is for requests whose duration depends on the size of the store.
 	longAttemptTimeout = 10 * time.Minute
 
@@ -62,6 +65,11 @@ type request struct {
 	// less time, an attempt could end without a response, and the outcome of a write would be
 	// unknown.
 	minTimeout time.Duration
+	// confirmedTimeout is the time for an attempt once the member has confirmed that it is reading the
+	// body, with 100 Continue (RFC 9110, 10.1.1). That member is not frozen, so the cluster is probably
+	// slow, and a copy would make it slower. The value is half of the time for the call, which leaves
+	// enough for another member. It is zero if the client does not ask for a confirmation.
+	confirmedTimeout time.Duration
 }
 
 // makeIdempotent makes a write safe to retry: members execute it only once per key.
@@ -101,6 +109,11 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		deadline = start.Add(cmp.Or(c.options.Timeout, 10*time.Second))
 	}
 
+	if r.repeatable && len(r.body) >= largeWriteBytes {
+		r.set("Expect", "100-continue") // the transports send the body without waiting
+		r.confirmedTimeout = min(deadline.Sub(start)/2, maxAttemptTimeout)
+	}
+
 	pause := minRetryDelay
 	r.uncertain = false
 	var lastReply *Error // the latest error response or untrusted certificate, which is more useful than a later timeout
@@ -130,7 +143,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 				pause = min(2*pause, cmp.Or(r.maxPause, maxRetryDelay))
 			}
 			stopErr = context.Cause(ctx)
-			if stopErr == nil && time.Until(deadline) <= r.minTimeout {
+			if stopErr == nil && time.Until(deadline) <= r.timeToRetry(e) {
 				stopErr = context.DeadlineExceeded
 			}
 		}
@@ -153,6 +166,15 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		}
 		r.uncertain = r.uncertain || e.Outcome == api.OutcomeUnknown
 	}
+}
+
+// timeToRetry returns how much time must be left for another attempt after the error e. If the outcome is already
+// unknown, even a short attempt cannot make the result worse.
+func (r *request) timeToRetry(e *Error) time.Duration {
+	if r.uncertain || e.Outcome == api.OutcomeUnknown {
+		return 0
+	}
+	return r.minTimeout
 }
 
 // sendDelete is like send, for a request that adds no data. A full cluster cannot store the result for an
@@ -227,24 +249,27 @@ var errNoResponse = errors.New("timed out")
 // attempt sends the request to one member. It stops waiting when neither side has made progress for
 // some time.
 func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) error {
-	timeout := r.attemptTimeout(time.Until(deadline))
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	timer := time.AfterFunc(timeout, func() { cancel(errNoResponse) })
+	timer := newAttemptTimer(r.attemptTimeout(time.Until(deadline)), func() { cancel(errNoResponse) })
 	defer timer.Stop()
 
 	var connected atomic.Bool
-	trace := httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	confirmedTimeout := r.confirmedTimeout
+	trace := httptrace.ClientTrace{
+		GotConn:        func(httptrace.GotConnInfo) { connected.Store(true) },
+		Got100Continue: func() { timer.extend(min(confirmedTimeout, time.Until(deadline))) },
+	}
 	ctx = httptrace.WithClientTrace(ctx, &trace)
 
 	endpoint := c.endpoints[int(r.endpoint)%len(c.endpoints)]
 	creds := c.credentials.Load()
-	err := c.roundTrip(ctx, creds, r, endpoint, timer, timeout)
+	err := c.roundTrip(ctx, creds, r, endpoint, timer)
 	if isTrustError(err) && r.stream == nil {
 		// The secret or the CA may have been rotated. The member has not executed the request, so it can be sent again.
 		reloadErr := c.readFiles()
 		if reloadErr == nil && c.credentials.Load() != creds {
-			err = c.roundTrip(ctx, c.credentials.Load(), r, endpoint, timer, timeout)
+			err = c.roundTrip(ctx, c.credentials.Load(), r, endpoint, timer)
 		}
 	}
 
@@ -261,6 +286,28 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 		e.Outcome = api.OutcomeUnknown
 	}
 	return e
+}
+
+// attemptTimer ends an attempt. Its methods are safe for concurrent use.
+type attemptTimer struct {
+	*time.Timer
+	timeout atomic.Int64 // a time.Duration: how long to wait for the member until its response begins
+}
+
+func newAttemptTimer(timeout time.Duration, expired func()) *attemptTimer {
+	t := &attemptTimer{Timer: time.AfterFunc(timeout, expired)}
+	t.timeout.Store(int64(timeout))
+	return t
+}
+
+func (t *attemptTimer) restart() { t.Reset(time.Duration(t.timeout.Load())) }
+
+// extend restarts the timer with a new timeout, unless the current one is longer.
+func (t *attemptTimer) extend(timeout time.Duration) {
+	if int64(timeout) > t.timeout.Load() {
+		t.timeout.Store(int64(timeout))
+		t.restart()
+	}
 }
 
 // attemptTimeout returns how long to wait for one member, given the time that is left for the request.
@@ -323,9 +370,7 @@ func isTrustError(err error) bool {
 
 // roundTrip sends the request and reads the response. The timer runs only while the client waits
 // for the member.
-func (c *Client) roundTrip(
-	ctx context.Context, creds *credentials, r *request, endpoint string, timer *time.Timer, timeout time.Duration,
-) error {
+func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, endpoint string, timer *attemptTimer) error {
 	target := endpoint + r.path
 	if r.query != "" {
 		target += "?" + r.query
@@ -341,13 +386,12 @@ func (c *Client) roundTrip(
 	maps.Copy(req.Header, r.header)
 
 	stop := func() { timer.Stop() }
-	start := func(d time.Duration) func() { return func() { timer.Reset(d) } }
 	transport := creds.transport
 	if r.stream != nil {
 		transport = creds.uploads
-		req.Body = io.NopCloser(&timedBody{r.stream, stop, start(timeout)})
+		req.Body = io.NopCloser(&timedBody{r.stream, stop, timer.restart})
 	} else if len(r.body) > 0 {
-		req.Body = io.NopCloser(&timedBody{bytes.NewReader(r.body), stop, start(timeout)})
+		req.Body = io.NopCloser(&timedBody{bytes.NewReader(r.body), stop, timer.restart})
 		req.ContentLength = int64(len(r.body))
 	}
 
@@ -357,7 +401,8 @@ func (c *Client) roundTrip(
 	}
 	defer resp.Body.Close()
 	timer.Stop()
-	body := &timedBody{resp.Body, start(cmp.Or(r.idleTimeout, maxAttemptTimeout)), stop}
+	startIdle := func() { timer.Reset(cmp.Or(r.idleTimeout, maxAttemptTimeout)) }
+	body := &timedBody{resp.Body, startIdle, stop}
 	if resp.StatusCode == http.StatusServiceUnavailable && resp.Close {
 		transport.CloseIdleConnections() // the member wants its clients to reconnect
 	}

@@ -84,6 +84,73 @@ func TestWriteIsRetried(t *testing.T) {
 	}
 }
 
+// A large write is sent once to a member that is slow, but still gets past members that are frozen or stuck.
+func TestLargeWrites(t *testing.T) {
+	done := confirms(responds(204, ""))
+	stuck := confirms(after(4900*time.Millisecond, failsWith(api.CodeCommitTimeout, api.OutcomeUnknown)))
+	for _, c := range []struct {
+		name     string
+		members  []member
+		timeout  time.Duration
+		attempts int
+		within   time.Duration
+	}{
+		{"slow", []member{confirms(after(4500*time.Millisecond, done))}, 10 * time.Second, 1, 5 * time.Second},
+		{"frozen", []member{frozen, done}, 10 * time.Second, 2, 3400 * time.Millisecond},
+		{"two are frozen", []member{frozen, frozen, done}, 10 * time.Second, 3, 6 * time.Second},
+		{"frozen behind one address", []member{then(frozen, frozen, frozen, done)}, 10 * time.Second, 4, 8 * time.Second},
+		{"freezes during the write", []member{confirms(frozen), done}, 10 * time.Second, 2, 5 * time.Second},
+		{"freezes, with a short timeout", []member{confirms(frozen), done}, 3 * time.Second, 2, 2 * time.Second},
+		{"freezes, with a long timeout", []member{confirms(frozen), done}, time.Hour, 2, 5 * time.Second},
+		{"cannot commit", []member{stuck, done}, 10 * time.Second, 2, 5 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cl, f := newFake(t, c.members...)
+			cl.options.Timeout = c.timeout
+			began := time.Now()
+			_, err := cl.Put(t.Context(), "k", make([]byte, largeWriteBytes), nil)
+			if took := time.Since(began); err != nil || len(f.asked()) != c.attempts || took > c.within {
+				t.Errorf("%s: Put returned %v after %v and %d attempts, want success within %v and %d attempts",
+					c.name, err, took, len(f.asked()), c.within, c.attempts)
+			}
+		})
+	}
+}
+
+// Neither a failed call nor a long outage makes later attempts longer.
+func TestFailuresDoNotDelayFailover(t *testing.T) {
+	for _, size := range []int{1, largeWriteBytes} {
+		synctest.Test(t, func(t *testing.T) {
+			value := make([]byte, size)
+			c, f := newFake(t, confirms(frozen))
+			if _, err := c.Put(t.Context(), "k", value, nil); err == nil {
+				t.Fatal("Put succeeded at a frozen member")
+			}
+			f.members["a"] = then(frozen, responds(204, ""))
+			began := time.Now()
+			_, err := c.Put(t.Context(), "k", value, nil)
+			if took := time.Since(began); err != nil || took > 3500*time.Millisecond {
+				t.Errorf("after a failed call, a put of %d bytes returned %v after %v, want success within 3.5s", size, err, took)
+			}
+
+			const outage = 37 * time.Second
+			began = time.Now()
+			f.members["a"] = func(req *http.Request) (*http.Response, error) {
+				if time.Since(began) < outage {
+					return confirms(frozen)(req)
+				}
+				return responds(204, "")(req)
+			}
+			c.options.Timeout = time.Hour
+			_, err = c.Put(t.Context(), "k", value, nil)
+			late, limit := time.Since(began)-outage, maxAttemptTimeout+maxRetryDelay
+			if err != nil || late > limit {
+				t.Errorf("a put of %d bytes returned %v, %v after the outage; want success within %v", size, err, late, limit)
+			}
+		})
+	}
+}
+
 // OnRetry must be called only for calls that take longer than a second, regardless of the age of
 // the client.
 func TestOnRetry(t *testing.T) {

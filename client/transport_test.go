@@ -146,3 +146,36 @@ func TestUploadOutlastsPingTimeout(t *testing.T) {
 		t.Errorf("the upload returned %v, want it to complete", err)
 	}
 }
+
+// With both protocols, the confirmation of a large write reaches the client and extends the attempt.
+func TestConfirmedWriteIsSentOnce(t *testing.T) {
+	t.Parallel()
+	for name, http2 := range map[string]bool{"HTTP 1.1": false, "HTTP 2": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var copies atomic.Int32
+			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				copies.Add(1)
+				if _, err := io.Copy(io.Discard, r.Body); err != nil {
+					t.Errorf("could not read the value: %v", err)
+				}
+				time.Sleep(2 * minAttemptTimeout) // longer than an attempt without a confirmation
+			}))
+			server.EnableHTTP2 = http2
+			server.StartTLS()
+			defer server.Close()
+
+			trust := server.Client().Transport.(*http.Transport).TLSClientConfig
+			c, err := New(Options{Endpoints: []string{server.URL}, TLS: trust, Timeout: time.Minute})
+			if err != nil {
+				t.Fatal(err)
+			}
+			r := request{method: http.MethodPut, body: make([]byte, largeWriteBytes), maxTimeout: minAttemptTimeout}
+			r.makeIdempotent()
+			r.readResponse = decode(nil)
+			if err := c.send(t.Context(), &r); err != nil || copies.Load() != 1 {
+				t.Errorf("the write returned %v after %d copies, want success after 1", err, copies.Load())
+			}
+		})
+	}
+}
