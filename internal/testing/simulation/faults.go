@@ -46,6 +46,7 @@ type profile struct {
 	killLeader   bool          // see world.killLeader
 	stallAll     bool          // see world.stallAllDisks
 	slowVoter    time.Duration // extra time per sync; see world.needSlowVoter
+	linkDelay    time.Duration // in each direction; see world.slowDownLinks
 
 	applyLag      time.Duration
 	sluggish      time.Duration // applyLag of every third member, if not 0
@@ -117,6 +118,7 @@ func drawProfile(r *engine.Rand) profile {
 		p.slowVoter = r.Between(300*ms, 2*time.Second)
 		p.catchUp += 32 << 10 // a follower that always lags by more than the leader keeps would never catch up
 	})
+	some(0.3, func() { p.linkDelay = r.Between(ms, time.Second) })
 	return p
 }
 

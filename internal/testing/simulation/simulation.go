@@ -6,7 +6,7 @@
 //
 //   - world.go has the phases of a run. faults.go draws the faults of a seed, and injects them; changes.go adds and
 //     removes members, and versions.go lets them run different versions of the program. failover.go has the scenarios
-//     with dead leaders and with slow or stalled disks.
+//     with dead leaders and with slow or stalled disks, and slowlinks.go has the one with slow links.
 //   - losses.go rolls back and damages disks, and replaces the members that retire. guarantee.go checks what package
 //     recovery guarantees, and decides which other checks no longer apply after a loss.
 //   - process.go replaces the goroutines of a member. It calls the node's methods one at a time, at random moments, and
@@ -22,10 +22,10 @@
 // A run has three phases. For 8 to 20 virtual seconds, the cluster has the faults of its seed; each seed has only some
 // of them, because rare faults would be hidden by frequent ones. Then all faults end. With some seeds, scenarios
 // follow: all disks stall (stallAllDisks), the leader's process dies (killLeader), the network loses the leader's log
-// entries (loseEntries) or separates the leader (deposeLeader), or a needed voter becomes slow for good (needSlowVoter).
-// Within seconds, all members must accept writes and reads and have the same data again, and every
-// response that a client received must have been correct. Only a loss that the guarantee of package recovery does not
-// cover waives some of these checks; the markers that begin with "seed/" count how often that happens.
+// entries (loseEntries) or separates the leader (deposeLeader), a needed voter stays slow (needSlowVoter), or the links
+// become slow (slowDownLinks). Within seconds, all members must accept writes and reads and have the same data again,
+// and every response that a client received must have been correct. Only a loss that the guarantee of package recovery
+// does not cover waives some of these checks; the markers that begin with "seed/" count how often that happens.
 //
 // Random numbers must be drawn in an order that depends only on the seed. To check a change that should not affect
 // behavior, compare the traces of all seeds before and after it: go test -run 'TestSim$' -sim.trace=all .
@@ -209,7 +209,7 @@ func Markers() (markers []string) {
 		"seed/damage/majority lost", "seed/rollback/missed without harm", "seed/rollback/failure excused",
 		"entries lost/leader/steady", "deposed/leader/steady",
 		"false report/follower/steady", "false report to all/leader/steady", "leader killed/leader/steady",
-		"all disks stall/leader/steady", "slow voter needed/leader/steady",
+		"all disks stall/leader/steady", "slow voter needed/leader/steady", "slow links/leader/steady",
 		"crash before a snapshot is recorded/leader/steady", "crash after a snapshot is recorded/leader/steady",
 		"crash before an install/follower/installing",
 		"crash/loses records", "rot/leader/steady", "load/older snapshot",

@@ -69,8 +69,10 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 			continue
 		}
 		var fate engine.Fate
+		var queued time.Duration
 		if o := w.owners[to]; o != nil { // otherwise no process has used this ID yet
 			fate = w.net.Route(w.q.Now(), p.member.host, o.host)
+			queued = w.queueDelay(p.member, o, m)
 		}
 		w.trace.Add(engine.Line{
 			At:   w.q.Now(),
@@ -87,7 +89,7 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 		}
 		for _, at := range fate.Arrivals {
 			copied := proto.Clone(m).(*raftpb.Message) // so that a modification after the send has no effect
-			w.q.At(at, func() { w.deliver(from, copied) })
+			w.q.At(at+queued, func() { w.deliver(from, copied) })
 		}
 	}
 }

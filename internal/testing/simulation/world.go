@@ -38,6 +38,9 @@ type world struct {
 
 	stalledUntil time.Duration // no write that starts before this time ends before it
 
+	slow              *slowLinks // nil while the bandwidth is unlimited
+	tunedForSlowLinks bool       // applies to members that start from now on
+
 	leaders    map[uint64]uint64    // term → leader
 	entries    map[uint64][2]uint64 // index → term, checksum
 	hashes     map[uint64]uint64    // index → hash of the data
@@ -127,6 +130,10 @@ func (w *world) config(m *member) config.Config {
 	cfg.ID = m.id
 	cfg.Cluster = append(slices.Clone(w.founded), membership.ClusterEntry{ID: m.id, URL: m.url})
 	cfg.Level = m.level
+	if w.tunedForSlowLinks {
+		cfg.ElectionTicks = slowElectionTicks
+		return cfg
+	}
 	cfg.SnapshotEntries, cfg.CatchUpBytes = w.prof.snapEntries, w.prof.catchUp
 	// Leaders then split appends, and followers acknowledge parts of them. But this also limits the bytes in flight, so
 	// a voter that stays slow would receive entries more slowly than the clients write them.
@@ -246,6 +253,7 @@ func (w *world) simulate() {
 		w.loseEntries()
 		w.deposeLeader()
 		w.needSlowVoter()
+		w.slowDownLinks()
 		w.settle()
 	}
 	w.history.check()
