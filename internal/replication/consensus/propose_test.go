@@ -317,3 +317,29 @@ func TestNoopWritesAreNotCounted(t *testing.T) {
 		t.Errorf("%d copies, %d no-op writes and %v repeated batches, want 1, 3 and 0", copies, noops, repeated)
 	}
 }
+
+// A leader stays while a follower's proposals arrive, although the follower's responses are waiting behind them. The
+// proposals confirm no read, and the leader steps down once they stop.
+func TestProposalsKeepLeader(t *testing.T) {
+	n := newLeader(t)
+	read := n.Reads.Join()
+	for range 2 * n.electionTimeoutTicks() {
+		m := message(raftpb.MsgProp, 2, 0)
+		m.Entries = []*raftpb.Entry{{Data: testBatch("k", "v")}}
+		n.Step(m)
+		n.Tick()
+		n.settle(t)
+	}
+	if _, confirmed := read.Index(); confirmed || !n.isLeader() {
+		t.Fatalf("with only proposals, the member leads: %v, and a read is confirmed: %v; want true and false",
+			n.isLeader(), confirmed)
+	}
+
+	for range n.electionTimeoutTicks() {
+		n.Tick()
+		n.settle(t)
+	}
+	if n.isLeader() {
+		t.Error("the member still leads after an election timeout without any message, want it to step down")
+	}
+}

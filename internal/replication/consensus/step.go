@@ -20,10 +20,30 @@ func (r *Rules) Step(m *raftpb.Message) {
 	}
 	r.tracker.seen(m.GetFrom())
 	if m.GetType() == raftpb.MsgProp {
+		r.markActive(m.GetFrom())
 		r.proposer.receive(m)
 	} else if r.accept(m) {
 		r.stepRaft(m)
 	}
+}
+
+// markActive makes a leader count a forwarded proposal as a sign of life. Raft steps down unless a majority has
+// responded within an election timeout (CheckQuorum), but on a slow link, a follower's responses wait behind its
+// proposals. A heartbeat response without a context confirms no read.
+//
+// This does not delay a failover: a follower that no longer receives heartbeats still campaigns, and then forwards
+// nothing more.
+func (r *Rules) markActive(id uint64) {
+	st := r.node.BasicStatus()
+	if st.RaftState != raft.StateLeader || r.tracker.progressOf(id).RecentActive {
+		return
+	}
+	r.stepRaft(&raftpb.Message{
+		Type: raftpb.MsgHeartbeatResp.Enum(),
+		From: new(id),
+		To:   new(r.Config.ID),
+		Term: new(st.GetTerm()),
+	})
 }
 
 // stepRaft gives raft a message that has passed all checks, other than a proposal.
