@@ -6,8 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -56,34 +54,10 @@ func startBalancedCluster(t *testing.T) *balancedCluster {
 
 // balance returns a URL whose connections are forwarded to the given URL of the target.
 func (s *balancedCluster) balance(urlOf func(id int) string) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	harness.Must(s.T, err)
-	s.T.Cleanup(func() { l.Close() })
-	go func() {
-		for {
-			conn, err := l.Accept()
-			if err != nil {
-				return
-			}
-			s.connections.Add(1)
-			go s.forward(conn, harness.Address(urlOf(int(s.target.Load()))))
-		}
-	}()
-	return "https://" + l.Addr().String()
-}
-
-// forward copies data in both directions. After any error, it closes both connections, which the clients notice.
-func (s *balancedCluster) forward(client net.Conn, address string) {
-	defer client.Close()
-	member, err := s.Dial(s.T.Context(), "tcp", address)
-	if err != nil {
-		return
-	}
-	go func() {
-		defer member.Close()
-		_, _ = io.Copy(member, client)
-	}()
-	_, _ = io.Copy(client, member)
+	return s.Forward(func() string {
+		s.connections.Add(1)
+		return urlOf(int(s.target.Load()))
+	})
 }
 
 // unplug drops all packets of a member on the given networks, until the result is called.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -132,6 +133,38 @@ func (s *NetCluster) Dial(ctx context.Context, network, address string) (c net.C
 		return c, enterErr
 	}
 	return c, err
+}
+
+// Forward returns an HTTPS URL for clients outside the hub. It calls target for each connection, and forwards the
+// connection to the resulting URL.
+func (s *NetCluster) Forward(target func() string) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	Must(s.T, err)
+	s.T.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go s.forward(conn, Address(target()))
+		}
+	}()
+	return "https://" + l.Addr().String()
+}
+
+// forward copies data in both directions. After any error, it closes both connections, which the clients notice.
+func (s *NetCluster) forward(client net.Conn, address string) {
+	defer client.Close()
+	member, err := s.Dial(s.T.Context(), "tcp", address)
+	if err != nil {
+		return
+	}
+	go func() {
+		defer member.Close()
+		_, _ = io.Copy(member, client)
+	}()
+	_, _ = io.Copy(client, member)
 }
 
 // macAddress returns the fixed MAC address of a member's interface, from which Restore restores a route.
