@@ -28,8 +28,8 @@
 // may have taken effect or may still do so, the error's Outcome is [api.OutcomeUnknown].
 //
 // An attempt gets a third of the remaining time, but at least 1 s and at most 5 s. A write of 4 KiB
-// or more asks the member to confirm that it has arrived. After that confirmation, the attempt gets
-// half of the call's time, up to 5 s. A slower write is sent again, which adds to the load on the
+// or more asks the member to confirm that the request has arrived. The attempt then gets half of
+// the call's timeout, up to 5 s. A slower write is sent again, which adds to the load on the
 // cluster, so write fewer or smaller values at a time if writes take that long.
 //
 // # Outages

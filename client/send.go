@@ -28,7 +28,8 @@ const (
 	minAttemptTimeout = time.Second
 	maxAttemptTimeout = 5 * time.Second
 
-	// largeWriteBytes is the size from which a copy of a write can slow down the cluster. See request.confirmedTimeout.
+	// largeWriteBytes is the smallest size at which a copy of a write can slow down the cluster. See
+	// request.confirmedTimeout.
 	largeWriteBytes = 4 << 10
 
 	// longAttemptTimeout is for requests whose duration depends on the size of the store.

@@ -136,7 +136,7 @@ func (s *slowCluster) checkBurst() {
 	s.wantCopies("a burst through a follower", follower, b.bytes(), 1, func() { b.run(s.T, s.putAt(follower)) })
 }
 
-// The Go client sends each write once, although it takes longer than an attempt at a frozen member may.
+// The Go client sends each write once, even though the write takes longer than the client waits for a frozen member.
 func (s *slowCluster) checkGoClient() {
 	b := burst{writers: 54, rounds: 3, size: 100_000} // a write takes about 3.7 s
 	leader := s.Leader()

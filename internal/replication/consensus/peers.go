@@ -72,8 +72,8 @@ func (t *tracker) forget(id uint64) {
 const maxProbeBytes = 4 << 10
 
 // shortenProbe cuts the entries of m to maxProbeBytes if m is a probe: an append to a follower whose log raft does not
-// know yet. Raft repeats a probe after each heartbeat response, so on a slow link, copies of up to 4 MiB would queue up.
-// Once the follower has accepted a probe, raft sends the remaining entries, and repeats them only after a loss.
+// know yet. Raft repeats a probe after each heartbeat response, so on a slow link, copies of up to 4 MiB would queue
+// up. Once the follower has accepted a probe, raft sends the remaining entries, and repeats them only after a loss.
 func (t *tracker) shortenProbe(m *raftpb.Message) {
 	if m.GetType() != raftpb.MsgApp {
 		return

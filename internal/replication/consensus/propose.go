@@ -129,8 +129,8 @@ func (p *proposer) repropose() {
 	}
 }
 
-// receive handles a proposal that a follower has forwarded. It must not overtake the pending ones, or the follower would
-// conclude that those were lost.
+// receive handles a proposal that a follower has forwarded. The proposal must not overtake the pending ones, or the
+// follower would conclude that those were lost.
 func (p *proposer) receive(m *raftpb.Message) {
 	mustWait := len(p.pendingProposals) > 0 || !p.shouldProposeNow()
 	if mustWait || !p.proposeForwarded(m) {
@@ -138,7 +138,8 @@ func (p *proposer) receive(m *raftpb.Message) {
 	}
 }
 
-// proposeForwarded gives raft a follower's proposal. It returns false if raft has dropped it, and may take it later.
+// proposeForwarded gives raft a follower's proposal. It returns false if raft dropped the proposal; the caller can
+// retry later.
 func (p *proposer) proposeForwarded(m *raftpb.Message) bool {
 	err := p.node.Step(m)
 	if errors.Is(err, raft.ErrProposalDropped) {

@@ -318,8 +318,8 @@ func TestNoopWritesAreNotCounted(t *testing.T) {
 	}
 }
 
-// A leader stays while a follower's proposals arrive, although the follower's responses are waiting behind them. The
-// proposals confirm no read, and the leader steps down once they stop.
+// A leader does not step down while a follower's proposals are arriving, even though the follower's responses are
+// waiting behind them. The proposals confirm no read, and the leader steps down once they stop.
 func TestProposalsKeepLeader(t *testing.T) {
 	n := newLeader(t)
 	read := n.Reads.Join()

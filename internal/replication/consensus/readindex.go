@@ -23,7 +23,7 @@ import (
 // because every read in the batch began before the first request.
 //
 // A context consists of the batch's random ID and the number of the request. It is never used twice: older versions of
-// raft would take a late confirmation of one request for that of another (etcd-io/etcd#20418).
+// raft would mistake a late confirmation of one request for that of another (etcd-io/etcd#20418).
 
 // While one ReadIndex request is in flight, new reads gather in the next batch. In measurements, this gave a higher
 // throughput than more and earlier requests, with any number of clients. Requests overlap only if the leader is far
@@ -185,8 +185,8 @@ func (q *ReadQueue) Next(now, committed uint64) []byte {
 	return binary.BigEndian.AppendUint64(b.id[:], b.seq)
 }
 
-// Answer returns the batch that a response from raft is for. It returns nil if that batch is unknown, has failed, or has
-// already had a response.
+// Answer returns the batch that a response from raft is for. It returns nil if that batch is unknown, has failed, or
+// has already had a response.
 func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
 	id := readIDOf(ctx)
 	if b := q.inFlight[id]; b != nil {
@@ -209,8 +209,8 @@ func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
 // Leases returns the leases to renew with a request.
 func (q *ReadQueue) Leases(ctx []byte) []int64 { return q.inFlight[readIDOf(ctx)].leases }
 
-// Retry makes Next request batches again: those whose requests have timed out at tick now, or all that are in flight. It
-// returns their number.
+// Retry makes Next request batches again: those whose requests have timed out at tick now, or all that are in flight.
+// It returns their number.
 func (q *ReadQueue) Retry(now uint64, all bool) int {
 	q.tick = now
 	var lost []*ReadBatch

@@ -233,7 +233,8 @@ func TestForeignBatchOvertakesNothing(t *testing.T) {
 	q.wantDue(t, retryTicks, 0, true)
 }
 
-// No-op writes do not hide that a client's batch keeps getting lost. Once no client is waiting, they end the problem.
+// No-op writes do not hide that a client's batch keeps getting lost. Once no client is waiting, they clear the error
+// from Problem.
 func TestNoopWritesDoNotHideFailures(t *testing.T) {
 	const limit = 5 * time.Second
 	q := NewQueue(1, 1, 1<<20, func() {})

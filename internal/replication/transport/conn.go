@@ -78,7 +78,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// writePart is the number of bytes that must be written within one timeout of 5 s, which takes about 0.4 Mbit/s.
+// writePart is the number of bytes that must be written within the 5 s timeout. That requires about 0.4 Mbit/s.
 const writePart = 256 << 10
 
 // Write applies the timeout to each part of p. Otherwise, a large message would never get through a slow link.
