@@ -69,7 +69,8 @@ type request struct {
 	// confirmedTimeout is the time for an attempt once the member has confirmed that it is reading the
 	// body, with 100 Continue (RFC 9110, 10.1.1). That member is not frozen, so the cluster is probably
 	// slow, and a copy would make it slower. The value is half of the time for the call, which leaves
-	// enough for another member. It is zero if the client does not ask for a confirmation.
+	// enough for other members. It is zero for small writes. It is also zero once an attempt has used
+	// up this time, because the confirmation may have come from a proxy in front of a frozen member.
 	confirmedTimeout time.Duration
 }
 
@@ -110,8 +111,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		deadline = start.Add(cmp.Or(c.options.Timeout, 10*time.Second))
 	}
 
-	if r.repeatable && len(r.body) >= largeWriteBytes {
-		r.set("Expect", "100-continue") // the transports send the body without waiting
+	if len(r.body) >= largeWriteBytes && r.header.Get("Idempotency-Key") != "" {
+		r.set("Expect", "100-continue") // the transports send the body without waiting for the response
 		r.confirmedTimeout = min(deadline.Sub(start)/2, maxAttemptTimeout)
 	}
 
@@ -135,6 +136,9 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		if again {
 			if e.Status != 0 && !r.isRead() {
 				r.minTimeout = max(r.minTimeout, 2*time.Since(r.sentAt))
+			}
+			if time.Since(r.sentAt) >= r.confirmedTimeout {
+				r.confirmedTimeout = 0
 			}
 			if attempts%len(c.endpoints) == 0 {
 				if c.options.OnRetry != nil && time.Since(start) > time.Second {

@@ -102,6 +102,7 @@ func TestLargeWrites(t *testing.T) {
 		{"freezes during the write", []member{confirms(frozen), done}, 10 * time.Second, 2, 5 * time.Second},
 		{"freezes, with a short timeout", []member{confirms(frozen), done}, 3 * time.Second, 2, 2 * time.Second},
 		{"freezes, with a long timeout", []member{confirms(frozen), done}, time.Hour, 2, 5 * time.Second},
+		{"frozen behind a proxy", []member{confirms(then(frozen, frozen, frozen, done))}, 10 * time.Second, 4, 9 * time.Second},
 		{"cannot commit", []member{stuck, done}, 10 * time.Second, 2, 5 * time.Second},
 	} {
 		synctest.Test(t, func(t *testing.T) {

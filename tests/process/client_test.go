@@ -1,6 +1,7 @@
 package process
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -9,6 +10,8 @@ import (
 	"testing"
 
 	"pontoon/api"
+	"pontoon/client"
+	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
 
@@ -53,5 +56,21 @@ func TestProcessPagination(t *testing.T) {
 	}
 	if total != 300 {
 		t.Errorf("the pages have %d items, want 300", total)
+	}
+}
+
+// A member rejects a large value before it reads it. The Go client still gets that error, and knows the outcome.
+func TestClientGetsEarlyRejection(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 1)
+	c, err := client.New(client.Options{Endpoints: s.ClientURLs(), Timeout: poll.Timeout})
+	harness.Must(t, err)
+	value := make([]byte, 8<<20)
+	for range 20 {
+		_, err := c.Put(t.Context(), "k", value, nil)
+		e, _ := errors.AsType[*client.Error](err)
+		if e == nil || e.Status != http.StatusRequestEntityTooLarge || e.Outcome != api.OutcomeNotApplied {
+			t.Fatalf("a value that is too large returned %#v, want status 413 and the outcome not_applied", e)
+		}
 	}
 }
