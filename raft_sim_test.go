@@ -47,6 +47,13 @@ func simSeeds() uint64 {
 	return effort.Pick[uint64](15, 300)
 }
 
+// keptSimSeeds have found bugs, and run even if there are fewer default seeds. If you change what a seed selects,
+// reintroduce the bugs and find new seeds.
+var keptSimSeeds = []uint64{
+	20, // on a slow link, a follower repeats its forwarded writes, or a leader its probes
+	46, // the same, or late responses to reads are discarded
+}
+
 // simulate runs one seed.
 func simulate(t *testing.T, seed uint64, all io.Writer) (res simulation.Result) {
 	t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -126,6 +133,18 @@ func TestSim(t *testing.T) {
 	}
 	if missing := cover.Missing(simulation.Markers()); len(missing) > 0 {
 		t.Errorf("situations that did not occur: %s", strings.Join(missing, ", "))
+	}
+}
+
+// TestSimKeptSeeds runs keptSimSeeds, and checks that they still have their scenario.
+func TestSimKeptSeeds(t *testing.T) {
+	for _, seed := range keptSimSeeds {
+		res := simulate(t, seed, nil)
+		if res.Failure != "" {
+			report(t, res)
+		} else if res.Cover["slow links/leader/steady"] == 0 {
+			t.Errorf("seed %d no longer has slow links; find another one that does", seed)
+		}
 	}
 }
 

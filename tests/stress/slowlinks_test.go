@@ -43,7 +43,9 @@ func TestSlowLinks(t *testing.T) {
 		}
 
 		s.Kill(1)
-		s.Spawn(1, "--force-new-cluster").WantFailure(2, "running")
+		s.Namespaces[0].Do(func() {
+			harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1)).WantFailure(1, "form a majority")
+		})
 	})
 }
 
