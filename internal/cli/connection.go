@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http/httptrace"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pontoon/client"
+	"pontoon/internal/base/shell"
 )
 
 // This file implements the connection options that etcd operators need: etcd's default address, client certificates and
@@ -182,29 +181,7 @@ func (c *call) setEndpointsArg(endpoints []string) {
 func (c *call) commandLine(args ...string) string {
 	words := slices.Concat([]string{"pontoon"}, args, c.connectionArgs)
 	for i, word := range words {
-		words[i] = shellWord(word)
+		words[i] = shell.Quote(word)
 	}
 	return strings.Join(words, " ")
 }
-
-// shellWord quotes a word for a shell, if necessary. The result contains no control characters.
-func shellWord(word string) string {
-	if plainWord.MatchString(word) {
-		return word
-	}
-	if oneLine(word) == word {
-		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-	}
-
-	var escaped strings.Builder
-	for _, b := range []byte(word) {
-		if plainWord.Match([]byte{b}) {
-			escaped.WriteByte(b)
-		} else {
-			fmt.Fprintf(&escaped, `\%03o`, b)
-		}
-	}
-	return "$'" + escaped.String() + "'"
-}
-
-var plainWord = regexp.MustCompile(`^[\w/.,:@%+-]+$`)

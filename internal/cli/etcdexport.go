@@ -14,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
+	"pontoon/internal/base/shell"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
@@ -116,7 +117,7 @@ Run this command on each member, with its own name and URL, and a new directory 
 
   etcdutl snapshot restore %s --data-dir DIR --name NAME \
     --initial-advertise-peer-urls URL --initial-cluster NAME=URL,... \
-    --initial-cluster-token restored-%016x`, name, rand.Uint64())
+    --initial-cluster-token restored-%016x`, shell.Quote(name), rand.Uint64())
 	if mustRelist {
 		return text + " \\\n    " + bump + "\n\nWithout the last two flags, clients could silently miss changes.\n"
 	}

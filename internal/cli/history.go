@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
+	"pontoon/internal/base/shell"
 )
 
 func historyCommand() *cobra.Command {
@@ -127,7 +128,7 @@ func (c *call) commandForQuery(q url.Values) string {
 		}
 	}
 	if key := q.Get("key"); strings.HasPrefix(key, "-") {
-		return c.commandLine(args...) + " -- " + shellWord(key)
+		return c.commandLine(args...) + " -- " + shell.Quote(key)
 	}
 	return c.commandLine(append(args, q["key"]...)...)
 }

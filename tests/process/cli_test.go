@@ -131,7 +131,7 @@ func TestProcessCommands(t *testing.T) {
 	run(1, "", "get", "app/b", "--token", token)
 
 	run(0, "two", "--timeout", "9s", "get", "app/b")
-	run(0, `pontoon --id 2 --join --secret-file \S+ --cluster 1=\S+,2=https://127.0.0.1:9\n`,
+	run(0, `pontoon --id 2 --join --secret-file (\S+|'[^']+') --cluster 1=\S+,2=https://127.0.0.1:9\n`,
 		"members", "add", "https://127.0.0.1:9")
 	run(4, "", "members", "promote", "2")
 	run(0, "", "members", "move", "127.0.0.1:9", "https://127.0.0.1:10")

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/shell"
 )
 
 // Credentials protect the ports of a member. Without any, it listens on localhost only.
@@ -94,9 +95,9 @@ func (c *Config) PeerTLS() bool { return c.SecretFile != "" || c.ForPeers().Cert
 func (c *Credentials) ClientFlags() string {
 	switch {
 	case c.SecretFile != "":
-		return " --secret-file " + c.SecretFile
+		return " --secret-file " + shell.Quote(c.SecretFile)
 	case c.Secure():
-		return " --ca " + c.Clients.CA + " --token TOKEN"
+		return " --ca " + shell.Quote(c.Clients.CA) + " --token TOKEN"
 	}
 	return ""
 }

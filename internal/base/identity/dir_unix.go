@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/shell"
 )
 
 // CheckDataDir returns an error if another user of this machine can replace files in the data directory, or has created
@@ -65,7 +66,8 @@ func checkOwner(name string, info fs.FileInfo, created func() *syscall.Stat_t) e
 	self := os.Geteuid()
 	switch {
 	case info.IsDir() && info.Mode()&0o002 != 0 && created().Mode&0o002 == 0:
-		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod 700 %[2]s", config.ErrUsage, name)
+		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod 700 %s",
+			config.ErrUsage, name, shell.Quote(name))
 	case owner != 0 && int(owner) != self && owner != created().Uid:
 		return fmt.Errorf("%w: %w", config.ErrUsage, &OwnerError{Path: name, Owner: int(owner)})
 	}

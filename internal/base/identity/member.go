@@ -19,6 +19,7 @@ import (
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/base/shell"
 )
 
 // OfMember returns the identities of a member for its client port and its peer port, which may be
@@ -38,7 +39,7 @@ func Inspect(c *config.Config, log *zap.Logger) (clients, peers *Identity, err e
 func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, error)) (clients, peers *Identity, err error) {
 	open := func(files config.Certificate, dir string) (*Identity, error) {
 		if info, err := os.Stat(files.Key); err == nil && info.Mode().IsRegular() && info.Mode()&0o007 != 0 {
-			log.Warn("every user of this machine can read the private key of a certificate; chmod 600 " + files.Key)
+			log.Warn("every user of this machine can read the private key of a certificate; chmod 600 " + shell.Quote(files.Key))
 		}
 		id, err := load(Config{
 			SecretFile:      c.SecretFile,

@@ -3,6 +3,8 @@ package identity
 import (
 	"fmt"
 	"os"
+
+	"pontoon/internal/base/shell"
 )
 
 // OwnerError means that the data directory, or a file in it, belongs to a user other than this process's.
@@ -13,5 +15,5 @@ type OwnerError struct {
 
 func (e *OwnerError) Error() string {
 	return fmt.Sprintf("%s belongs to user %d, who could change the data; start this member as that user, "+
-		"or run chown -R %d %[1]s", e.Path, e.Owner, os.Geteuid())
+		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), shell.Quote(e.Path))
 }

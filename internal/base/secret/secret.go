@@ -16,6 +16,8 @@ import (
 	"io"
 	"os"
 	"strings"
+
+	"pontoon/internal/base/shell"
 )
 
 // minLength is the minimum length of a secret in characters. The secret is not stretched like a
@@ -46,7 +48,7 @@ func Read(file string) ([]Secret, error) {
 		return nil, fmt.Errorf("secret file: %w", err)
 	}
 	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
-		return nil, fmt.Errorf("secret file %s can be read by every user of this machine: chmod 600 %s", file, file)
+		return nil, fmt.Errorf("secret file %s can be read by every user of this machine: chmod 600 %s", file, shell.Quote(file))
 	}
 	secrets, err := parse(f)
 	if err != nil {

@@ -27,7 +27,8 @@ func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
 	err := r.Each(visit)
 	if _, invalid := errors.AsType[*errs.Error](err); invalid {
-		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
+		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one; "+
+			`if the file is not from pontoon backup, see "Import from etcd, Consul or Redis" in docs/recipes.md`, err)
 	}
 	if err != nil {
 		return api.Trailer{}, err

@@ -16,6 +16,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/shell"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
@@ -371,7 +372,7 @@ func (u *undoCall) unreadableBackups(h history.History, err error) error {
 // backupName returns the argument for pontoon restore, which is a placeholder unless the client may know the name.
 func (u *undoCall) backupName(b api.Backup) string {
 	if u.mayListBackups() {
-		return b.Name
+		return shell.Quote(b.Name)
 	}
 	return "BACKUP"
 }

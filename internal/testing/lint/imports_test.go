@@ -58,7 +58,7 @@ var importRules = []struct {
 		return within(to, "google.golang.org/grpc") && !within(from, "internal/frontend/etcdapi", "tests")
 	}},
 	{"the Go client adds no dependencies to other programs", func(from, to string) bool {
-		client := []string{"client", "api", "internal/base/secret"}
+		client := []string{"client", "api", "internal/base/secret", "internal/base/shell"}
 		first, _, _ := strings.Cut(to, "/")
 		return within(from, client...) && !within(to, client...) && (first == "internal" || strings.Contains(first, "."))
 	}},

@@ -1,7 +1,7 @@
 // The notice below the header. It shows a recent message, or otherwise why the page's data may be outdated.
 
 import {$, currentMember, el, isOutcomeUnknown, isSilent} from './lib.js';
-import {describeCluster, memberName, otherMembers, summarizeCluster} from './members.js';
+import {describeCluster, isUp, memberName, otherMembers, summarizeCluster} from './members.js';
 
 const messageDurationMs = 10000;
 
@@ -49,9 +49,11 @@ function problemText() {
   return currentMember.unavailableReason ? `Member ${name} is unavailable: ${currentMember.unavailableReason}. ` : '';
 }
 
-// consoleLinks returns links to the consoles of the other members. Those that are up come first.
+// consoleLinks returns links to the consoles of the other members, except those that are known to be down. That is
+// known only while the member in use responds.
 function consoleLinks() {
-  return otherMembers().flatMap(([id, url], i) => [
+  const candidates = otherMembers().filter(([id]) => isSilent() || isUp(id));
+  return candidates.flatMap(([id, url], i) => [
     i > 0 ? ' or ' : 'Try ',
     el('a', {href: `${url}/${location.hash}`}, `member ${memberName(id)}`),
   ]);
