@@ -33,7 +33,7 @@ func (u user) runWith(in io.Reader, args, want string) {
 	u.Helper()
 	var out strings.Builder
 	root := commands("", &out)
-	root.SetArgs(append(strings.Fields(args), "--endpoints", u.endpoint))
+	root.SetArgs(append(words(args), "--endpoints", u.endpoint))
 	root.SetErr(&out)
 	root.SetIn(in)
 	err := root.ExecuteContext(u.Context())
@@ -98,7 +98,7 @@ func TestUndoHints(t *testing.T) {
 	u.run("undo 4", "did you mean pontoon undo --change 4")
 	u.run("undo --prefix c --revision 7", "add --overwrite")
 
-	file := filepath.Join(t.TempDir(), "backup")
+	file := oneWord(filepath.Join(t.TempDir(), "backup"))
 	u.run("backup --revision 3 "+file, "2 keys at revision 3")
 	u.run("restore "+file+" --prefix app/ --yes", "2 keys are back")
 }
@@ -236,7 +236,7 @@ func TestUndoInSeveralTransactions(t *testing.T) {
 	for i := range 6 {
 		u.runWith(strings.NewReader(strings.Repeat("x", 1<<20)), fmt.Sprint("put large/", i), "<nil>")
 	}
-	file := filepath.Join(t.TempDir(), "backup")
+	file := oneWord(filepath.Join(t.TempDir(), "backup"))
 	u.succeed("backup " + file)
 	for _, command := range []string{"undo", "restore " + file} {
 		u.succeed("del --prefix large/")
