@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -216,6 +217,97 @@ func TestRenewalsContinueDuringBurst(t *testing.T) {
 		if err != nil {
 			t.Fatalf("round %d of renewals failed with %.200v, want success", round, err)
 		}
+	}
+}
+
+// A connection with a stream stops reading while another of its calls has no memory. It reads again as soon as that
+// call has been refused, although there is still no memory.
+func TestRefusedCallDoesNotStopStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limits := frontend.Limits{Memory: fairshare.NewMemory(1 << 20), DefaultTimeout: 5 * time.Second}
+		s := New(1, nil, nil, limits, Monitoring{}, zap.NewNop())
+		defer s.Close()
+		c := holder{streams: 1}.connect(t, s)
+		limits.Memory.Calls.Force("other", limits.Memory.Calls.Limit)
+		refused := callOf(beginCall(t, c)).stream
+
+		read := make(chan error, 1)
+		go func() {
+			_, err := throttledReader{c, strings.NewReader("renewal")}.Read(make([]byte, 1))
+			read <- err
+		}()
+		synctest.Wait()
+		if len(read) > 0 {
+			t.Fatalf("a read without memory for the new call returned %v, want it to wait", <-read)
+		}
+
+		start := time.Now()
+		c.mu.Lock()
+		c.endCall(refused)
+		c.mu.Unlock()
+		err := <-read
+		if took := time.Since(start); err != nil || took > fairshare.ReclaimEvery {
+			t.Errorf("the read returned %v after %v, want success within %v", err, took, fairshare.ReclaimEvery)
+		}
+	})
+}
+
+// Streams that began before their connection was identified count for its principal afterward, and only until they end.
+func TestStreamsMoveToIdentifiedPrincipal(t *testing.T) {
+	s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(1 << 20)}, Monitoring{}, zap.NewNop())
+	defer s.Close()
+	end, _ := net.Pipe()
+	c := s.newConn(end, nil)
+	countAsStream(beginCall(t, c), renewingStream)
+	c.identify("app")
+	if got := s.streams.Held("app"); got != callBytes {
+		t.Errorf("the principal's streams hold %d bytes, want %d", got, callBytes)
+	}
+	c.Close()
+	if got := s.streams.Used(); got != 0 {
+		t.Errorf("after the connection was closed, streams hold %d bytes, want 0", got)
+	}
+}
+
+// After a Lock call has ended, a handler that is working keeps its connection open again.
+func TestEndedLockCallHidesNoWork(t *testing.T) {
+	s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(1 << 20)}, Monitoring{}, zap.NewNop())
+	defer s.Close()
+	c := holder{unfinished: 1}.connect(t, s)
+	lock := beginCall(t, c)
+	countAsStream(lock, candidateCall)
+	c.mu.Lock()
+	c.endCall(callOf(lock).stream)
+	c.mu.Unlock()
+
+	c.addWorking(1)
+	s.clock.Add(idleSteps)
+	if got := c.stuckBytes(anyReservation); got != 0 {
+		t.Errorf("%d bytes count as stuck while a handler is working, want 0", got)
+	}
+}
+
+// A client that does not read its renewals loses its connection, so that it cannot use up their budget.
+func TestUnreadRenewalsAreReclaimed(t *testing.T) {
+	memory := fairshare.NewMemory(1 << 20)
+	s := New(1, nil, nil, frontend.Limits{Memory: memory}, Monitoring{}, zap.NewNop())
+	defer s.Close()
+	c := holder{streams: 1}.connect(t, s)
+	ctx := beginCall(t, c)
+	callOf(ctx).path = pb.Lease_LeaseKeepAlive_FullMethodName
+	memory.Calls.Force("", memory.Calls.Limit)
+	renewal, err := s.newReply(ctx, &pb.LeaseKeepAliveResponse{}, 0)
+	if err == nil {
+		_, err = limitedCodec.Marshal(renewal)
+	}
+	if err != nil || memory.Renewals.Used() == 0 {
+		t.Fatalf("a renewal in a burst returned %v and holds %d bytes of its budget, want some", err, memory.Renewals.Used())
+	}
+	c.mu.calls[callOf(ctx).stream].unreadSteps = conns.UnreadSteps
+
+	memory.Renewals.Force("", memory.Renewals.Limit-memory.Renewals.Used())
+	if !memory.Renewals.TryReserve("", 1) {
+		t.Error("there is no memory for another renewal, want the unread one to make room")
 	}
 }
 
