@@ -130,23 +130,11 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	return err
 }
 
-// resizeResults changes what reserveResult has reserved for a call to about n bytes. It is for a call that keeps many
-// results: a sorted one retains far less memory than it took to build, and small ones add up.
+// resizeResults changes what a call within readReserved needs for its results to about n bytes. It is for a call that
+// keeps many results: a sorted one retains far less memory than it took to build, and small ones add up.
 func (s *Server) resizeResults(ctx context.Context, n int64) error {
-	call := callOf(ctx)
-	held := call.resultBytes.Load() + call.claims.resultBytes // a call uses only one of them
-	switch {
-	case n > held:
-		ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
-		defer cancel()
-		return s.reserveResult(ctx, n-held)
-	case call.reads:
-		call.claims.resultBytes = n
-	default:
-		call.resultBytes.Store(n)
-		s.limits.Memory.Results.Release(call.principal, held-n)
-	}
-	return nil
+	callOf(ctx).claims.resultBytes = 0
+	return s.reserveResult(ctx, n)
 }
 
 // releaseResults releases everything that reserveResult has reserved for a call. Call it when the response has its own
