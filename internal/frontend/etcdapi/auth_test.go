@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/testing/poll"
 )
 
 func (n *testNode) changeAuth(t *testing.T, changes ...kv.AuthChange) {
@@ -197,4 +199,35 @@ func TestProbes(t *testing.T) {
 	n.setLeader(0)
 	want(503, "/health?exclude=NOSPACE&serializable=false", "/readyz", "/readyz/linearizable_read", "/readyz?exclude=data_corruption")
 	want(200, "/health?exclude=NOSPACE&serializable=true", "/readyz?exclude=linearizable_read", "/livez/serializable_read")
+}
+
+// Enabling authentication does not end the watch of a client that has a password. A client without one sees nothing
+// that is written afterward.
+func TestAuthEnableKeepsWatchWithPassword(t *testing.T) {
+	n := serve(t)
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	setup := n.dial(t, clientv3.Config{})
+	_, addErr := setup.UserAdd(ctx, "root", "secret")
+	_, grantErr := setup.UserGrantRole(ctx, "root", "root")
+	if err := errors.Join(addErr, grantErr); err != nil {
+		t.Fatal(err)
+	}
+	root := n.dial(t, clientv3.Config{Username: "root", Password: "secret"})
+	withPassword := root.Watch(ctx, "k", clientv3.WithCreatedNotify())
+	without := setup.Watch(ctx, "k", clientv3.WithCreatedNotify())
+	<-withPassword
+	<-without
+
+	_, enableErr := setup.AuthEnable(ctx)
+	_, putErr := root.Put(ctx, "k", "v")
+	if err := errors.Join(enableErr, putErr); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-withPassword; len(got.Events) != 1 {
+		t.Errorf("the watch with a password got %d events and the error %v, want the put", len(got.Events), got.Err())
+	}
+	if got := <-without; len(got.Events) != 0 || got.Err() == nil {
+		t.Errorf("the watch without a password got %d events and the error %v, want only an error", len(got.Events), got.Err())
+	}
 }
