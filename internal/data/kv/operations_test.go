@@ -7,6 +7,12 @@ import (
 	"reflect"
 	"strconv"
 	"testing"
+	"time"
+
+	"pontoon/internal/data/record"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
 // declaredOps returns the constants of type Op in operations.go, by name.
@@ -103,6 +109,74 @@ func TestPutAllocations(t *testing.T) {
 	} {
 		if got := testing.AllocsPerRun(100, step.run); got > step.most {
 			t.Errorf("%s allocates %v times, want at most %v", step.name, got, step.most)
+		}
+	}
+}
+
+// retryResult is what a retry with the same idempotency key returns, compared with the first result.
+type retryResult int
+
+const (
+	sameResult   retryResult = iota + 1
+	withoutValue             // Result.Entry.Value is empty, so the handler must not respond with it; see Result.code
+)
+
+// retries has a successful example of each operation that a client can send, and the result of its retry. The examples
+// run in this order, on one state.
+var retries = []struct {
+	command Command
+	want    retryResult
+}{
+	{put("k", "v"), withoutValue}, // the handler responds with the value from the request
+	{Command{Op: OpTxn, Txn: &Txn{Then: []TxnOp{{Op: OpGet, Span: record.SingleKey("k"), Limit: 1}}}}, sameResult},
+	{del("k"), withoutValue}, // the handler does not respond with the deleted value
+	{Command{Op: OpDeleteRange}, sameResult},
+	{Command{Op: OpGrant, Lease: 7, TTL: time.Minute}, sameResult},
+	{Command{Op: OpKeepAlive, Lease: 7}, sameResult},
+	{Command{Op: OpRevoke, Lease: 7}, sameResult},
+	{Command{Op: OpCompact, Revision: 2}, sameResult},
+	{limitHistory(1<<20, 1<<20), sameResult},
+	{dropThrough(2), sameResult},
+	{Command{Op: OpEraseHistory}, sameResult},
+	{Command{Op: OpBumpRevision, Revision: 100}, sameResult},
+	{Command{Op: OpCredentialsChanged}, sameResult},
+	{Command{Op: OpRestoreTokens, Saved: []SavedToken{{Token: Token{Name: "admin", Rights: AllRights}}}}, sameResult},
+	{createToken("app", 0, Rights{}), sameResult},
+	{setRights("app", writes("a")), sameResult},
+	{Command{Op: OpDeleteToken, Key: "app"}, sameResult},
+	{Command{Op: OpAuth, Auth: &AuthChange{Op: AddRole, Role: "r"}}, sameResult},
+}
+
+// The result that is stored for an idempotency key omits some fields. So the author of an operation has to state what
+// its retry returns, and write the handler accordingly.
+func TestEveryOpStatesItsRetry(t *testing.T) {
+	s := NewState()
+	stated := map[Op]bool{}
+	for i, row := range retries {
+		c := row.command
+		c.IdempotencyKey = &IdempotencyKey{Key: strconv.Itoa(i)}
+		name := c.operation().name
+		stated[c.Op] = true
+		results := apply(t, s, c, c)
+		want, got := results[0], results[1]
+		if want.Refused != NotRefused || !got.Replayed {
+			t.Fatalf("%s: the results are %+v and %+v, want a success and its replay", name, want, got)
+		}
+
+		if row.want == withoutValue {
+			want.Entry.Value = nil
+		}
+		want.Replayed = true
+		want.Changed = false // only for the audit log
+		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+			t.Errorf("%s: the result of a retry differs from what retries states (-want +got):\n%s", name, diff)
+		}
+	}
+
+	for i := range operations {
+		if op := Op(i); op.known() && !operations[op].noSender && !stated[op] {
+			t.Errorf("%s has no row in retries: add one that states what a retry with an idempotency key returns",
+				operations[op].name)
 		}
 	}
 }
