@@ -285,3 +285,20 @@ func TestUpdateToken(t *testing.T) {
 		t.Error("updated a token that does not exist")
 	}
 }
+
+// A state and its clone can count prefixes of different lengths without affecting each other.
+func TestClonesCountTheirOwnPrefixes(t *testing.T) {
+	s := NewState()
+	count := func(s *State, prefix string) {
+		s.countPrefixes(&Token{Rights: writes(prefix), Limits: Limits{Keys: 1}}, nil)
+	}
+	for i := range 3 { // without care, a slice with three elements has room for a fourth
+		count(s, strings.Repeat("a", i+1))
+	}
+	clone := s.Clone()
+	count(s, "four")
+	count(clone, "longer")
+	if want := []int{1, 2, 3, 4}; !slices.Equal(s.usage.lengths, want) {
+		t.Errorf("the state counts prefixes of the lengths %v, want %v", s.usage.lengths, want)
+	}
+}

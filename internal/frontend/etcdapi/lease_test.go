@@ -12,6 +12,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"pontoon/internal/data/kv"
@@ -218,6 +219,25 @@ func TestNegativeLeaseIDs(t *testing.T) {
 			if want := withID(step.want); !strings.Contains(got, want) {
 				t.Fatalf("%s: got %s, want %s", step.call, got, want)
 			}
+		}
+	}
+}
+
+// A user can list the leases as long as it may read all their keys.
+func TestUserListsLeases(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	root := n.dial(t, clientv3.Config{Username: "admin", Password: n.token(t, "admin", kv.AllRights)})
+	user := n.reader(t, "a/")
+	for _, tt := range []struct {
+		key  string
+		want error
+	}{{"a/1", nil}, {"b/1", rpctypes.ErrPermissionDenied}} {
+		if _, err := root.Put(t.Context(), tt.key, "", clientv3.WithLease(1)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := user.Leases(t.Context()); !errors.Is(err, tt.want) {
+			t.Errorf("with the key %s, listing the leases returned %v, want %v", tt.key, err, tt.want)
 		}
 	}
 }
