@@ -249,6 +249,7 @@ func (s *server) apiLimits() frontend.Limits {
 		Etcd:           s.cfg.EtcdLimits,
 		Refusals:       s.refusals,
 		AbortLog:       logging.SampledUnlessDebug(s.log),
+		SlowLog:        frontend.NewSlowLog(s.log, s.cfg.TickInterval),
 	}
 }
 

@@ -153,14 +153,15 @@ func (l *auditLine) describe(subject kv.Subject) {
 	l.More = len(subject.Keys) - len(listed)
 	for _, k := range listed {
 		if k.Key != "" {
-			l.Keys = append(l.Keys, auditName(k.Key))
+			l.Keys = append(l.Keys, LogName(k.Key))
 		} else {
-			l.Ranges = append(l.Ranges, [2]string{auditName(k.Span.Start), auditName(k.Span.End)})
+			l.Ranges = append(l.Ranges, [2]string{LogName(k.Span.Start), LogName(k.Span.End)})
 		}
 	}
 }
 
-func auditName(key string) string {
+// LogName returns a key or another name from a client as logs show it: percent-encoded, and cut after 256 bytes.
+func LogName(key string) string {
 	return shorten(strings.ReplaceAll(url.PathEscape(key), "%2F", "/"))
 }
 

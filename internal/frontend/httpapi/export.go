@@ -29,6 +29,7 @@ import (
 var headerNDJSON = []string{"application/x-ndjson"}
 
 func (c *Call) serveExport() error {
+	c.exports = true
 	const all = "Accept: application/x-ndjson"
 	if err := c.rejectOptions(all, optLimit|optAfter|optCount|optReverse|optDelimiter); err != nil {
 		return err

@@ -18,6 +18,7 @@ type route struct {
 	serve   func(*Call) error
 	needs   need // of a token
 	health  bool // served even if the connections for other requests are used up
+	waits   bool // may take long by design, so it is not logged as slow
 
 	before, after string // the parts of path around {key} or {id}; without one, before is the whole path
 	allow         string // the methods of all calls with this path
@@ -48,14 +49,15 @@ func newRoutes(classic Routes) []route {
 		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*Call).putKey},
 		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*Call).deleteKey},
 		{methods: "GET, HEAD", path: "/v1/kv", takes: list | optTokens, serve: (*Call).listKeys},
-		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | restore | optTokens | optIdempotency, serve: (*Call).importKeys},
+		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | restore | optTokens | optIdempotency, serve: (*Call).importKeys,
+			waits: true},
 		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
 		{methods: "GET", path: "/v1/changes", takes: changes, serve: (*Call).listChanges},
 		{methods: "DELETE", path: "/v1/changes", takes: optAll, serve: (*Call).eraseHistory},
-		{methods: "GET", path: "/v1/undo", takes: undo, serve: (*Call).serveUndo},
-		{methods: "POST", path: "/v1/undo", takes: undo | restore | optDryRun | optIdempotency, serve: (*Call).serveUndo},
+		{methods: "GET", path: "/v1/undo", takes: undo, serve: (*Call).serveUndo, waits: true},
+		{methods: "POST", path: "/v1/undo", takes: undo | restore | optDryRun | optIdempotency, serve: (*Call).serveUndo, waits: true},
 		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*Call).serveTxn},
-		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch},
+		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch, waits: true},
 		{methods: "GET", path: "/v1/backups", serve: (*Call).listBackups},
 
 		{methods: "GET, HEAD", path: "/v1/leases", takes: optRead | optLimit | optAfter, serve: (*Call).listLeases},
