@@ -292,7 +292,7 @@ func TestClonesCountTheirOwnPrefixes(t *testing.T) {
 	count := func(s *State, prefix string) {
 		s.countPrefixes(&Token{Rights: writes(prefix), Limits: Limits{Keys: 1}}, nil)
 	}
-	for i := range 3 { // without care, a slice with three elements has room for a fourth
+	for i := range 3 { // three appends leave spare capacity, which a careless clone would share
 		count(s, strings.Repeat("a", i+1))
 	}
 	clone := s.Clone()

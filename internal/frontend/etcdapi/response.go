@@ -130,7 +130,7 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	return err
 }
 
-// resizeResults changes what a call within readReserved needs for its results to about n bytes. It is for a call that
+// resizeResults sets a call's result memory to about n bytes. Use it within readReserved, for a call that
 // keeps many results: a sorted one retains far less memory than it took to build, and small ones add up.
 func (s *Server) resizeResults(ctx context.Context, n int64) error {
 	callOf(ctx).claims.resultBytes = 0

@@ -14,7 +14,7 @@ import (
 	"pontoon/internal/frontend"
 )
 
-// logIfSlow logs a unary call that has taken long, unless it waits by design. resp is nil after an error.
+// logIfSlow logs a slow unary call, unless it waits by design. resp is nil after an error.
 func (s *Server) logIfSlow(ctx context.Context, req, resp any, took time.Duration) {
 	if !s.limits.SlowLog.IsSlow(took) {
 		return

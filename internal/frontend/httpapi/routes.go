@@ -18,7 +18,7 @@ type route struct {
 	serve   func(*Call) error
 	needs   need // of a token
 	health  bool // served even if the connections for other requests are used up
-	waits   bool // may take long by design, so it is not logged as slow
+	waits   bool // may take a long time by design, so it is not logged as slow
 
 	before, after string // the parts of path around {key} or {id}; without one, before is the whole path
 	allow         string // the methods of all calls with this path

@@ -11,7 +11,7 @@ import (
 	"pontoon/internal/frontend"
 )
 
-// logIfSlow logs a request that has taken long, unless it waits by design.
+// logIfSlow logs a slow request, unless it waits by design.
 func (c *Call) logIfSlow(took time.Duration) {
 	log := c.api.limits.SlowLog
 	if !log.IsSlow(took) {
