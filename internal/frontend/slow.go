@@ -48,8 +48,12 @@ type SlowRequest struct {
 	Bytes int // of the response; zero if unknown
 }
 
-// Write logs a warning, unless there have been too many. Keys are escaped and shortened as in the audit log.
+// Write logs a warning, unless there have been too many. It ignores clients that were not identified, because anyone
+// could otherwise use up the lines. Keys are escaped and shortened as in the audit log.
 func (l *SlowLog) Write(r SlowRequest) {
+	if r.Token == nil {
+		return
+	}
 	line := l.log.Check(zap.WarnLevel, "slow request")
 	if line == nil {
 		return
@@ -61,11 +65,10 @@ func (l *SlowLog) Write(r SlowRequest) {
 	case r.Keys != record.Span{}:
 		fields = append(fields, zap.Strings("range", []string{access.LogName(r.Keys.Start), access.LogName(r.Keys.End)}))
 	}
-	fields = append(fields, zap.String("from", r.From))
-	if r.Token != nil {
-		fields = append(fields, zap.String("token", access.LogName(r.Token.Name)))
-	}
-	fields = append(fields, zap.Duration("took", r.Took.Round(time.Millisecond)))
+	fields = append(fields,
+		zap.String("from", r.From),
+		zap.String("token", access.LogName(r.Token.Name)),
+		zap.Duration("took", r.Took.Round(time.Millisecond)))
 	if r.Bytes > 0 {
 		fields = append(fields, zap.Int("response_bytes", r.Bytes))
 	}

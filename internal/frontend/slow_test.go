@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
 
@@ -27,8 +28,9 @@ func TestSlowLogIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
 		l := NewSlowLog(zap.New(core), time.Millisecond)
-		request := SlowRequest{Keys: record.SingleKey("a\n\x1b" + strings.Repeat("b", 10_000))}
+		request := SlowRequest{Keys: record.SingleKey("a\n\x1b" + strings.Repeat("b", 10_000)), Token: &kv.Token{}}
 		for range 100 {
+			l.Write(SlowRequest{}) // without valid credentials
 			l.Write(request)
 		}
 		time.Sleep(slowPeriod + 1)
