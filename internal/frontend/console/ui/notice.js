@@ -30,10 +30,11 @@ export function drawNotice() {
   const notice = $('notice');
   notice.hidden = !text;
   notice.className = hasMessage ? message.className : 'trouble';
-  if (notice.dataset.text === text) return; // so that screen readers do not repeat it
-  notice.dataset.text = text;
-  notice.replaceChildren(text);
-  if (isSilent() || currentMember.unavailableReason) notice.append(...consoleLinks());
+  const links = isSilent() || currentMember.unavailableReason ? consoleLinks() : [];
+  const content = text + links.join();
+  if (notice.dataset.text === content) return; // so that screen readers do not repeat it
+  notice.dataset.text = content;
+  notice.replaceChildren(text, ...links);
 }
 
 // problemText returns why the page's data may be outdated, or an empty string.
@@ -49,12 +50,13 @@ function problemText() {
   return currentMember.unavailableReason ? `Member ${name} is unavailable: ${currentMember.unavailableReason}. ` : '';
 }
 
-// consoleLinks returns links to the consoles of the other members, except those that are known to be down. That is
-// known only while the member in use responds.
+// consoleLinks returns links to the consoles of the other members that are up. If none seems to be, they may have
+// stopped, or the member in use may be cut off from them, so it links to all of them and says so.
 function consoleLinks() {
-  const candidates = otherMembers().filter(([id]) => isSilent() || isUp(id));
-  return candidates.flatMap(([id, url], i) => [
-    i > 0 ? ' or ' : 'Try ',
+  const up = otherMembers().filter(([id]) => isUp(id));
+  const intro = up.length > 0 ? 'Try ' : 'No other member is known to be up. If one is running, try ';
+  return (up.length > 0 ? up : otherMembers()).flatMap(([id, url], i) => [
+    i > 0 ? ' or ' : intro,
     el('a', {href: `${url}/${location.hash}`}, `member ${memberName(id)}`),
   ]);
 }
