@@ -45,7 +45,8 @@ type WatchOptions struct {
 // events of one revision. If a member fails, the watch resumes on another one, however long that
 // takes. Unless Initial is set, the first response must arrive within the timeout. The loop ends with
 // an error if the context ends, if the cluster rejects the request, or if changes are no longer
-// available and neither Initial nor AllowGaps is set (api.CodeRevisionCompacted).
+// available and neither Initial nor AllowGaps is set (api.CodeRevisionCompacted). The change that
+// comes with the error has only the revision after which a new watch can continue, or 0.
 //
 //	for change, err := range c.Watch(ctx, client.Range{Prefix: "app/"}, nil) {
 //
@@ -74,7 +75,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 				w.from = 0
 			case ctx.Err() == nil && (w.connected || o.Initial) && IsTemporary(err):
 			default:
-				yield(api.Change{}, err)
+				yield(api.Change{Revision: max(w.from, w.missing, 1) - 1}, err)
 				return
 			}
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/shell"
 )
@@ -132,15 +133,17 @@ func (c *call) outlastsOutages() bool {
 	return c.Name() == "register" || c.Name() == "watch"
 }
 
-// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in
-// the meantime.
+// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and once authentication has been
+// enabled. It returns nil if ctx ends in the meantime.
 func (c *call) keepTrying(ctx context.Context, work func() error) error {
 	for {
 		err := c.logIn(ctx)
+		hasUnusedPassword := err == nil && c.options.Token == "" && c.Flag("user").Value.String() != ""
 		if err == nil {
 			err = work()
 		}
-		if !client.IsTemporary(err) {
+		mustLogIn := hasUnusedPassword && errors.Is(err, api.CodeUnauthenticated)
+		if !client.IsTemporary(err) && !mustLogIn {
 			return err
 		}
 		select {

@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
@@ -190,4 +191,24 @@ func TestProcessTokens(t *testing.T) {
 	if containsSecret(text) || strings.Contains(text, "mine") {
 		t.Error("the audit log contains a secret or a value")
 	}
+}
+
+// A watch that has a password logs in when authentication is enabled, and misses no change.
+func TestWatchCommandSurvivesAuthEnable(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	m := newEtcdMember(t, "a")
+	m.start(t, []*etcdMember{m})
+	m.waitReady()
+	c := m.dial(t, "", "")
+	harness.Must(t, errors.Join(errorOf(c.UserAdd(ctx, "root", "r")), errorOf(c.UserGrantRole(ctx, "root", "root"))))
+	watch := harness.Launch(t, t.TempDir(), nil, "watch", "k/", "--endpoints", c.Endpoints()[0], "--user", "root:r")
+	poll.Until(t, "the watch to start", func() bool {
+		harness.Must(t, errorOf(c.Put(ctx, "k/before", "")))
+		return strings.Contains(watch.Stdout(), "k/before")
+	})
+
+	harness.Must(t, errorOf(c.AuthEnable(ctx)))
+	harness.Must(t, errorOf(m.dial(t, "root", "r").Put(ctx, "k/after", "")))
+	poll.Until(t, "the change after auth enable", func() bool { return strings.Contains(watch.Stdout(), "k/after") })
 }
