@@ -51,9 +51,10 @@ function problemText() {
 }
 
 // consoleLinks returns links to the consoles of the other members that are up. If none seems to be, they may have
-// stopped, or the member in use may be cut off from them, so it links to all of them and says so.
+// stopped, or the member in use may be cut off from them, so it links to all of them and says so. If the member in use
+// is silent, its last status is outdated, so any of the others may be up.
 function consoleLinks() {
-  const up = otherMembers().filter(([id]) => isUp(id));
+  const up = otherMembers().filter(([id]) => isSilent() || isUp(id));
   const intro = up.length > 0 ? 'Try ' : 'No other member is known to be up. If one is running, try ';
   return (up.length > 0 ? up : otherMembers()).flatMap(([id, url], i) => [
     i > 0 ? ' or ' : intro,
