@@ -121,6 +121,20 @@ func (l stallingListener) Accept() (net.Conn, error) {
 	return stallingConn{conn, l.stall}, err
 }
 
+// startWithTLS starts a server, and returns a client that trusts it.
+func startWithTLS(t *testing.T, server *httptest.Server) *Client {
+	t.Helper()
+	server.StartTLS()
+	t.Cleanup(server.Close)
+
+	trust := server.Client().Transport.(*http.Transport).TLSClientConfig
+	c, err := New(Options{Endpoints: []string{server.URL}, TLS: trust, Timeout: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
 func TestUploadOutlastsPingTimeout(t *testing.T) {
 	t.Parallel()
 	var stall sync.RWMutex
@@ -134,14 +148,7 @@ func TestUploadOutlastsPingTimeout(t *testing.T) {
 	}))
 	server.Listener = stallingListener{server.Listener, &stall}
 	server.EnableHTTP2 = true
-	server.StartTLS()
-	defer server.Close()
-
-	trust := server.Client().Transport.(*http.Transport).TLSClientConfig
-	c, err := New(Options{Endpoints: []string{server.URL}, TLS: trust, Timeout: time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := startWithTLS(t, server)
 	if err := c.Do(t.Context(), http.MethodPost, "/v1/kv", strings.NewReader("keys"), nil); err != nil {
 		t.Errorf("the upload returned %v, want it to complete", err)
 	}
@@ -162,14 +169,8 @@ func TestConfirmedWriteIsSentOnce(t *testing.T) {
 				time.Sleep(2 * minAttemptTimeout) // longer than an attempt without a confirmation
 			}))
 			server.EnableHTTP2 = http2
-			server.StartTLS()
-			defer server.Close()
+			c := startWithTLS(t, server)
 
-			trust := server.Client().Transport.(*http.Transport).TLSClientConfig
-			c, err := New(Options{Endpoints: []string{server.URL}, TLS: trust, Timeout: time.Minute})
-			if err != nil {
-				t.Fatal(err)
-			}
 			r := request{method: http.MethodPut, body: make([]byte, largeWriteBytes), maxTimeout: minAttemptTimeout}
 			r.makeIdempotent()
 			r.readResponse = decode(nil)

@@ -165,6 +165,19 @@ func TestKnownMemberWithoutData(t *testing.T) {
 	}
 }
 
+// Messages show the URL of a peer with the scheme that is in use, even if --cluster has another.
+func TestRefusalShowsSchemeInUse(t *testing.T) {
+	cfg := config.Default()
+	cfg.SecretFile = "cluster.secret"
+	self := membership.Member{ID: cfg.ID, InstanceID: 1, PeerURLs: []string{cfg.PeerURL()}}
+
+	err := CheckJoin(&membership.Table{Members: []membership.Member{self}}, cfg, 2, "http://peer:2380")
+	const want = "the cluster of https://peer:2380"
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("CheckJoin returned %v, want an error that contains %q", err, want)
+	}
+}
+
 // newPeer returns the URL of a peer that responds with the result of info.
 func newPeer(t *testing.T, info func() any) (url string) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
