@@ -1,6 +1,7 @@
 package frontend
 
 import (
+	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -44,4 +46,15 @@ func TestSlowLogIsLimited(t *testing.T) {
 			t.Errorf("the key is logged as %.400q, want it escaped and shortened", key)
 		}
 	})
+}
+
+// A member with etcd's flags rewords the flags in its log, but must not change keys that look like flags.
+func TestSlowLogKeepsKeysThatLookLikeFlags(t *testing.T) {
+	core, logs := observer.New(zap.DebugLevel)
+	NewSlowLog(zap.New(core), time.Millisecond).Write(SlowRequest{Keys: record.SingleKey("--cert"), Token: &kv.Token{}})
+
+	logged := config.RewordForEtcd(logs.All()[0].ContextMap()["key"].(string))
+	if key, err := url.PathUnescape(logged); err != nil || key != "--cert" {
+		t.Errorf("the key --cert is logged as %q, want a percent-encoded form of it", logged)
+	}
 }

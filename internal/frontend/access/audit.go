@@ -162,7 +162,11 @@ func (l *auditLine) describe(subject kv.Subject) {
 
 // LogName returns a key or another name from a client as logs show it: percent-encoded, and cut after 256 bytes.
 func LogName(key string) string {
-	return shorten(strings.ReplaceAll(url.PathEscape(key), "%2F", "/"))
+	name := strings.ReplaceAll(url.PathEscape(key), "%2F", "/")
+	if strings.HasPrefix(name, "--") { // config.Behavior.Reword would take it for a flag
+		name = "%2D" + name[1:]
+	}
+	return shorten(name)
 }
 
 func shorten(name string) string {
