@@ -150,6 +150,8 @@ func (c *call) keepTrying(ctx context.Context, work func() error) error {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(time.Second):
+		}
+		if !mustLogIn {
 			c.options.OnRetry(err)
 		}
 	}

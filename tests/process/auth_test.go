@@ -211,4 +211,7 @@ func TestWatchCommandSurvivesAuthEnable(t *testing.T) {
 	harness.Must(t, errorOf(c.AuthEnable(ctx)))
 	harness.Must(t, errorOf(m.dial(t, "root", "r").Put(ctx, "k/after", "")))
 	poll.Until(t, "the change after auth enable", func() bool { return strings.Contains(watch.Stdout(), "k/after") })
+	if watch.Logged("--user") {
+		t.Errorf("the watch printed %q, want no advice to log in", watch.Stderr())
+	}
 }
