@@ -67,6 +67,8 @@ func TestDeployNotify(t *testing.T) {
 					t.Fatalf("timed out waiting for a message after %v", count)
 				}
 			}
+			two.WaitForLog("could not notify the service manager") // member 2 needs member 1 to become ready
+
 			one.Signal(syscall.SIGTERM)
 			for message := ""; message != "STOPPING=1"; count[message]++ {
 				if message = receive(poll.Timeout); message == "" {
@@ -76,7 +78,6 @@ func TestDeployNotify(t *testing.T) {
 			if code := one.Wait(); code != 0 || count["READY=1"] != 1 || len(count) != 3 {
 				t.Errorf("exit code %d; received %v", code, count)
 			}
-			two.WaitForLog("could not notify the service manager")
 		})
 	}
 }
