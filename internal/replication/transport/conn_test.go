@@ -21,8 +21,10 @@ import (
 
 // Idle members open no connections and send no DNS queries, although they ask for each other's status, and rafthttp
 // probes its peers every 4 s.
+//
+// The test is not parallel: on a busy machine, the other tests can delay a call until it times out, which closes its
+// connection.
 func TestIdleMembersOpenNoConnections(t *testing.T) {
-	t.Parallel()
 	var modes sync.WaitGroup
 	defer modes.Wait()
 	for name, calls := range securityModes(t) {
