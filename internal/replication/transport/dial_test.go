@@ -166,9 +166,10 @@ func TestConnectWhileDNSIsDown(t *testing.T) {
 			exchange(t, a, b)
 			sent := make(chan bool)
 			a.SendSnapshot(snapMessage(2, 1), func(ok bool) { sent <- ok })
-			if snapshot, request := <-sent, a.answers(t, b); !snapshot || !request {
-				t.Errorf("snapshot sent: %t, request answered: %t", snapshot, request)
+			if !<-sent {
+				t.Error("sending a snapshot failed, want success")
 			}
+			poll.Until(t, "a response", func() bool { return a.answers(t, b) })
 		})
 	}
 }
