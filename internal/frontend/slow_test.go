@@ -48,7 +48,7 @@ func TestSlowLogIsLimited(t *testing.T) {
 	})
 }
 
-// A member with etcd's flags rewords the flags in its log, but must not change keys that look like flags.
+// A member with etcd's flags rewords Pontoon's flags in its log, but must not change keys that look like flags.
 func TestSlowLogKeepsKeysThatLookLikeFlags(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	NewSlowLog(zap.New(core), time.Millisecond).Write(SlowRequest{Keys: record.SingleKey("--cert"), Token: &kv.Token{}})

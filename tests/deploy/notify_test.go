@@ -67,7 +67,7 @@ func TestDeployNotify(t *testing.T) {
 					t.Fatalf("timed out waiting for a message after %v", count)
 				}
 			}
-			two.WaitForLog("could not notify the service manager") // member 2 needs member 1 to become ready
+			two.WaitForLog("could not notify the service manager") // member 2 cannot become ready without member 1
 
 			one.Signal(syscall.SIGTERM)
 			for message := ""; message != "STOPPING=1"; count[message]++ {
