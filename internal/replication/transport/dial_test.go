@@ -169,7 +169,12 @@ func TestConnectWhileDNSIsDown(t *testing.T) {
 			if !<-sent {
 				t.Error("sending a snapshot failed, want success")
 			}
-			poll.Until(t, "a response", func() bool { return a.answers(t, b) })
+
+			// A busy machine can exceed the timeout of Get.
+			request := call{method: http.MethodGet, url: "/own", timeout: poll.Timeout}
+			if err := a.call(t.Context(), b.ID, request, new(types.ID)); err != nil {
+				t.Errorf("the first request returned %v, want a response", err)
+			}
 		})
 	}
 }
