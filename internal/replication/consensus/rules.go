@@ -31,6 +31,7 @@
 //	stall.go      followers that receive heartbeats, but no log entries
 //	dataloss.go   leaders that lack committed entries
 //	memlog.go     the log in memory; snapshots.go decides how much of it followers need
+//	catchup.go    transfers of snapshots to followers, and the pause after a failure
 //
 // "The thesis" in comments is Diego Ongaro, Consensus: Bridging Theory and Practice (Stanford, 2014).
 package consensus
@@ -164,7 +165,7 @@ func New(o Options, disk *storage.Loaded) (*Rules, error) {
 	r.reader = reader{core: c, leases: &r.own.clock}
 	r.changer = changer{core: c, tracker: r.tracker, nextLeader: r.TransferTarget}
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
-	r.snapshots = snapshots{sending: map[uint64]uint64{}, delivered: map[uint64]uint64{}}
+	r.snapshots = snapshots{sending: map[uint64]*SnapshotTransfer{}, delivered: map[uint64]uint64{}}
 	r.own.clock.Interval = o.Config.TickInterval
 
 	if err := r.restoreLog(disk); err != nil {
@@ -273,6 +274,7 @@ func (r *Rules) Tick() {
 	// The other members.
 	r.tracker.watchVoters()
 	r.stalls.tick()
+	r.endSnapshotPauses()
 	r.considerTransfer()
 	r.changer.promoteLearners()
 	r.tracker.logNoLeader()
@@ -438,6 +440,7 @@ func (r *Rules) beginTerm() {
 	r.tracker.readSent = 0
 	clear(r.tracker.confirmedReads)
 	clear(r.latency.reports)
+	clear(r.snapshots.sending)
 	clear(r.snapshots.delivered)
 	r.election = election{since: r.ticks}
 	r.own.clock.Forget()

@@ -105,11 +105,14 @@ func (d *stallDetector) answered(id uint64) {
 	}
 }
 
-// snapshotFailed records that a follower did not receive a snapshot.
-func (d *stallDetector) snapshotFailed(id uint64) {
+// snapshotFailed records that a follower did not receive a snapshot. It returns the number of earlier failures since
+// the follower last made progress.
+func (d *stallDetector) snapshotFailed(id uint64) (earlier int) {
 	if f := d.followers[id]; f != nil {
+		earlier = f.failed
 		f.failed++
 	}
+	return earlier
 }
 
 func (d *stallDetector) tick() {

@@ -170,7 +170,7 @@ func TestSlowFollowersHaveNotStalled(t *testing.T) {
 		},
 		"a snapshot is on its way": func(t *testing.T, n *testNode) {
 			n.needSnapshots(t)
-			n.SnapshotSent(2, false)
+			n.SnapshotFailed(n.StartSnapshotTransfer(2, n.last()), errRefused, 0)
 			n.follow(t, 1000)
 		},
 	} {
@@ -197,7 +197,7 @@ func TestFailedSnapshots(t *testing.T) {
 	n := newLeader(t)
 	n.needSnapshots(t)
 	for range snapshotTries {
-		n.SnapshotSent(2, false)
+		n.SnapshotFailed(n.StartSnapshotTransfer(2, n.last()), errRefused, 0)
 	}
 	n.follow(t, n.stallTicks()+1)
 	if s := n.status.Stall; s == nil || !slices.Equal(s.Members, []uint64{2}) {

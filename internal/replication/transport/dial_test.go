@@ -164,10 +164,8 @@ func TestConnectWhileDNSIsDown(t *testing.T) {
 			a.Reconnect(b.ID)
 			poll.Until(t, "new connections", func() bool { return a.link(b.ID) != old && !a.ActiveSince(b.ID).IsZero() })
 			exchange(t, a, b)
-			sent := make(chan bool)
-			a.SendSnapshot(snapMessage(2, 1), func(ok bool) { sent <- ok })
-			if !<-sent {
-				t.Error("sending a snapshot failed, want success")
+			if err := <-a.sendSnapshot(snapMessage(2, 1)); err != nil {
+				t.Errorf("sending a snapshot returned %v, want success", err)
 			}
 
 			// A busy machine can exceed the timeout of Get.

@@ -45,12 +45,9 @@ func TestSnapshotToVanishedPeer(t *testing.T) {
 	for what, size := range map[string]int64{"during the transfer": 64 << 20, "before the response": 1} {
 		e := newEnd(t, 1)
 		e.AddPeer(2, []string{hung(t, nil)})
-		m := snapMessage(2, size)
-		sent := make(chan bool, 1)
-		e.SendSnapshot(m, func(ok bool) { sent <- ok })
 		select {
-		case ok := <-sent:
-			if ok {
+		case err := <-e.sendSnapshot(snapMessage(2, size)):
+			if err == nil {
 				t.Errorf("%s: reported as sent", what)
 			}
 		case <-time.After(20 * time.Second):

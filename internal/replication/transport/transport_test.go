@@ -23,7 +23,6 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -68,14 +67,13 @@ func (n *testNode) Process(_ context.Context, m *raftpb.Message) error {
 	}
 	return nil
 }
-func (n *testNode) IsIDRemoved(id uint64) bool                 { return n.Table().IsRemoved(id) }
-func (n *testNode) ReportUnreachable(uint64)                   {}
-func (n *testNode) ReportSnapshot(uint64, raft.SnapshotStatus) {}
-func (n *testNode) ReportDown(uint64)                          { n.down.Add(1) }
-func (n *testNode) Committed() uint64                          { return 0 }
-func (n *testNode) DataBytes() int64                           { return 0 }
-func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
-func (n *testNode) Refused(error)                              { n.refused.Add(1) }
+func (n *testNode) IsIDRemoved(id uint64) bool { return n.Table().IsRemoved(id) }
+func (n *testNode) ReportUnreachable(uint64)   {}
+func (n *testNode) ReportDown(uint64)          { n.down.Add(1) }
+func (n *testNode) Committed() uint64          { return 0 }
+func (n *testNode) DataBytes() int64           { return 0 }
+func (n *testNode) Table() *membership.Table   { return n.table.Load() }
+func (n *testNode) Refused(error)              { n.refused.Add(1) }
 func (n *testNode) CatchUp(context.Context) error {
 	if n.noLeader.Load() {
 		return errs.NoLeader
@@ -231,17 +229,23 @@ func TestMessagesArrive(t *testing.T) {
 	}
 	const size = 1 << 20
 	m := snapMessage(2, size)
-	sent := make(chan bool)
-	report := func(ok bool) { sent <- ok }
-	a.SendSnapshot(m, report)
-	if got := <-b.node.files; got != size || !<-sent {
+	if err := <-a.sendSnapshot(m); err != nil {
+		t.Fatalf("sending a snapshot returned %v, want success", err)
+	}
+	if got := <-b.node.files; got != size {
 		t.Errorf("%d bytes of a snapshot arrived, want %d", got, size)
 	}
 	a.RemovePeer(2)
-	a.SendSnapshot(m, report)
-	if <-sent {
-		t.Error("a snapshot for an unknown member was reported as sent")
+	if err := <-a.sendSnapshot(snapMessage(2, size)); err != errUnknownPeer {
+		t.Errorf("sending a snapshot to an unknown member returned %v, want %v", err, errUnknownPeer)
 	}
+}
+
+// sendSnapshot returns a channel for the result of SendSnapshot.
+func (e *end) sendSnapshot(m *snap.Message) <-chan error {
+	result := make(chan error, 1)
+	e.SendSnapshot(m, func(err error) { result <- err })
+	return result
 }
 
 // snapMessage returns a message with a snapshot of zeros.

@@ -10,7 +10,6 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
@@ -164,9 +163,8 @@ func (p *Port) Send(ms []*raftpb.Message) {
 	}
 }
 
-// SendSnapshot sends a snapshot file with its message. Like rafthttp for an unknown peer, it does not report a failure
-// to raft: sent must do that.
-func (p *Port) SendSnapshot(m *snap.Message, sent func(ok bool)) {
+// SendSnapshot sends a snapshot file with its message.
+func (p *Port) SendSnapshot(m *snap.Message, sent func(error)) {
 	peer := p.net.route(p.id, m.GetTo(), m.Message)
 	go func() {
 		err := errors.New("unreachable")
@@ -174,10 +172,7 @@ func (p *Port) SendSnapshot(m *snap.Message, sent func(ok bool)) {
 			err = peer.node.ReceiveSnapshot(context.Background(), proto.Clone(m.Message).(*raftpb.Message), m.ReadCloser)
 		}
 		m.CloseWithError(err)
-		sent(err == nil)
-		if err == nil {
-			p.node.ReportSnapshot(m.GetTo(), raft.SnapshotFinish)
-		}
+		sent(err)
 	}()
 }
 

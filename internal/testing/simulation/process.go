@@ -60,6 +60,7 @@ type process struct {
 	deliveryDue bool          // so is a delivery to the watchers
 	next        uint64        // first revision that was not delivered to the watchers
 	peers       map[uint64]bool
+	transfers   map[transferID]bool // snapshots that it is sending or verifying
 	waiting     []*waiter
 	unapplied   []*fsm.Commit // taken from the node, but not applied yet
 	installing  int           // snapshots that are being sent to this process
@@ -130,12 +131,13 @@ func (w *world) boot(m *member) {
 	w.chooseVersion(m, r)
 	w.invariants.started(m, r)
 	p := &process{
-		member:   m,
-		cfg:      w.config(m),
-		atStart:  r.Hard.GetCommit(),
-		peers:    map[uint64]bool{},
-		origins:  map[*raftpb.Message]origin{},
-		admitted: map[uint64]lineage{},
+		member:    m,
+		cfg:       w.config(m),
+		atStart:   r.Hard.GetCommit(),
+		peers:     map[uint64]bool{},
+		transfers: map[transferID]bool{},
+		origins:   map[*raftpb.Message]origin{},
+		admitted:  map[uint64]lineage{},
 	}
 	m.process = p
 	p.node, p.machine, err = w.start(Env{

@@ -39,7 +39,6 @@ import (
 	"strings"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
@@ -95,7 +94,6 @@ type Node interface {
 	Receive(*raftpb.Message) error // queues a message, or rejects it
 	ReportUnreachable(id uint64)
 	ReportDown(id uint64)
-	ReportSnapshot(id uint64, status raft.SnapshotStatus)
 	// CheckSnapshot returns an error if the header of a snapshot file does not match its message.
 	CheckSnapshot(*raftpb.Message, storage.SnapshotHeader) error
 

@@ -11,7 +11,6 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
@@ -171,7 +170,7 @@ func (w *world) noticeRemoval(from, by *process) {
 }
 
 // SendSnapshot sends a snapshot file. This takes longer than a message.
-func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
+func (t *Transport) SendSnapshot(m *snap.Message, sent func(error)) {
 	p := (*process)(t)
 	w := p.member.w
 	b, err := io.ReadAll(m.ReadCloser)
@@ -181,6 +180,11 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
 	to, index := m.GetTo(), m.GetSnapshot().GetMetadata().GetIndex()
 	w.line(p.member.id, "sends a snapshot", to, index, uint64(len(b)), "")
 	w.mark("sends a snapshot", p.member)
+	transfer := transferID{to: to, term: m.GetTerm()}
+	if p.transfers[transfer] {
+		w.failf("member %d starts a second transfer of a snapshot to member %d in term %d", p.member.id, to, transfer.term)
+	}
+	p.transfers[transfer] = true
 	if w.prof.spoilSent > 0 && !w.healed && w.faults.Chance(w.prof.spoilSent) {
 		w.mark("snapshot spoiled on its way", p.member)
 		b[w.faults.IntN(len(b))] ^= 1
@@ -196,16 +200,25 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
 			return
 		}
 		m.CloseWithError(err)
-		sent(err == nil)
-		status := raft.SnapshotFinish
+		var verification time.Duration // sent reads the whole file after a failure, while the raft loop keeps running
 		if err != nil {
-			status = raft.SnapshotFailure
+			verification = w.faults.Between(ms, w.prof.transferTakes)
 			p.node.ReportUnreachable(to)
+			w.wake(p)
 		}
-		p.node.ReportSnapshot(to, status)
-		w.wake(p)
+		w.q.After(verification, func() {
+			if p.member.process != p {
+				return
+			}
+			delete(p.transfers, transfer)
+			sent(err)
+			w.wake(p)
+		})
 	})
 }
+
+// transferID identifies a transfer of a snapshot. A leader has at most one to each member in a term.
+type transferID struct{ to, term uint64 }
 
 var errUnreachable = errors.New("unreachable")
 
