@@ -124,7 +124,7 @@ func Certificates(r prometheus.Registerer, expiry func() time.Time) {
 func Backups(r prometheus.Registerer, last func() time.Time, failures func() int64) {
 	Func(r, "backup_timestamp_seconds", func() int64 { return last().Unix() },
 		"When the newest complete backup of this member was started, as a Unix time; 0 if there is none.")
-	Func(r, "backup_failures_total", failures, "Failed attempts to write a backup; each is retried within a minute.")
+	Func(r, "backup_failures_total", failures, "Failed attempts to write a backup; each is retried after a pause.")
 }
 
 // DroppedLogLines registers a counter of the log lines that could not be written.

@@ -32,9 +32,9 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// interval is the time between checks of the newest backup, and the time until a failed backup is retried. It is also
-// how long to wait after a start for the clock to be set, because some machines have no clock that runs while they are
-// off.
+// interval is the time between checks of the newest backup, and the shortest time until a failed backup is retried. It
+// is also how long to wait after a start for the clock to be set, because some machines have no clock that runs while
+// they are off.
 const interval = time.Minute
 
 // Schedule defines what to back up, where and how often.
@@ -80,6 +80,22 @@ type Schedule struct {
 	// cannot make another backup due. Otherwise, one planted file with the highest number would cause a backup every
 	// minute.
 	superseded []string
+
+	// Run also owns these.
+	writes backoff // after a backup that has failed although data was written
+	checks backoff // after a check that has read an unusable backup
+}
+
+// backoff is the pause after a failed attempt that costs as much as the data.
+type backoff struct {
+	pause time.Duration
+	until time.Time
+}
+
+// fail starts a pause. It is twice as long as the previous one, but at most a quarter of the time between backups.
+func (b *backoff) fail(every time.Duration) {
+	b.pause = min(2*max(b.pause, interval), every/4)
+	b.until = time.Now().Add(b.pause)
 }
 
 // Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
@@ -96,7 +112,8 @@ func (s *Schedule) Last() time.Time {
 // Failures returns how many attempts to write a backup have failed.
 func (s *Schedule) Failures() int64 { return s.failures.Load() }
 
-// Status returns the result of the last check, which is at most a minute old unless a backup is being written.
+// Status returns the result of the last check. That is at most a minute old, unless a backup is being written, or the
+// newest one is unusable.
 func (s *Schedule) Status() *api.BackupStatus {
 	status := s.status.Load()
 	status.Dir = s.Dir
@@ -115,16 +132,32 @@ func (s *Schedule) Run(ctx context.Context) {
 	s.stagger(ctx)
 	for ctx.Err() == nil {
 		watchdog.Reset(s.Every + hangTime)
-		untilDue := s.untilDue(ctx, time.Since(started))
-		if left := max(untilDue, time.Until(pausedUntil)); left > 0 {
+		untilDue := s.check(ctx, time.Since(started))
+		if left := max(untilDue, time.Until(pausedUntil), time.Until(s.writes.until)); left > 0 {
 			wait.Sleep(ctx, min(left, interval))
 			continue
 		}
 
 		err := s.runOnce(ctx)
 		pausedUntil = time.Now().Add(min(interval, s.Every))
+		if err == nil {
+			s.writes = backoff{}
+			s.checks = backoff{}
+		}
 		s.reportWrite(ctx, err)
 	}
+}
+
+// check is like untilDue, but does not read unusable backups again during the pause.
+func (s *Schedule) check(ctx context.Context, running time.Duration) time.Duration {
+	if time.Now().Before(s.checks.until) {
+		return 0
+	}
+	left := s.untilDue(ctx, running)
+	if len(s.damaged) > 0 {
+		s.checks.fail(s.Every)
+	}
+	return left
 }
 
 // stagger delays the schedule by this member's share of the interval, so that members that start together do not load
@@ -398,9 +431,25 @@ func (s *Schedule) write(ctx context.Context, number int, secrets []secret.Secre
 		f.Name = join(s.Dir, f.baseName())
 		return f.Name
 	}
-	_, err = saveAs(ctx, temp, out, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
-	if err != nil && !errors.Is(err, ErrEmpty) {
-		return f, errors.Join(err, remove(ctx, f.Name)) // it was not checked, or its name could not be synced
+	counted := &countingWriter{out: out}
+	_, err = saveAs(ctx, temp, counted, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
+	if err == nil || errors.Is(err, ErrEmpty) {
+		return f, err
 	}
-	return f, err
+	if counted.bytes > 0 {
+		s.writes.fail(s.Every)
+	}
+	return f, errors.Join(err, remove(ctx, f.Name)) // it was not checked, or its name could not be synced
+}
+
+// countingWriter counts the bytes that out has accepted.
+type countingWriter struct {
+	out   io.Writer
+	bytes int64
+}
+
+func (w *countingWriter) Write(p []byte) (int, error) {
+	n, err := w.out.Write(p)
+	w.bytes += int64(n)
+	return n, err
 }

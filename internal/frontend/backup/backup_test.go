@@ -513,3 +513,61 @@ func TestBackupIsSyncedWhileWritten(t *testing.T) {
 		t.Errorf("6 MiB were written without a sync; the result is %v", err)
 	}
 }
+
+// A backup that fails after its data was written is retried less and less often. Other failures are retried quickly.
+func TestPauseAfterFailedBackups(t *testing.T) {
+	for name, x := range map[string]struct {
+		written int       // bytes before the failure
+		want    []float64 // minutes between attempts; the seventh one succeeds
+	}{
+		"at the start": {0, []float64{1, 1, 1, 1, 1, 1, 120, 1}},
+		"at the end":   {4 << 20, []float64{2, 4, 8, 16, 30, 30, 120, 2}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := schedule(t.TempDir())
+			s.Every = 2 * time.Hour
+			var attempts []time.Time
+			s.Write = func(ctx context.Context, w io.Writer) error {
+				attempts = append(attempts, time.Now())
+				if len(attempts) == 7 {
+					return export(ctx, w)
+				}
+				for i := range x.written >> 20 {
+					fmt.Fprintf(w, `{"key":"k%d","value":%q}`+"\n", i, strings.Repeat("v", 1<<20))
+				}
+				return errors.New("failed")
+			}
+			run(t, s, 4*time.Hour)
+			var pauses []float64
+			for i := range min(len(attempts)-1, len(x.want)) {
+				pauses = append(pauses, attempts[i+1].Sub(attempts[i]).Minutes())
+			}
+			if !slices.Equal(pauses, x.want) {
+				t.Errorf("failures %s: the pauses are %v minutes, want %v", name, pauses, x.want)
+			}
+		})
+	}
+}
+
+// While an unusable backup cannot be replaced, it is read less and less often. That does not delay its replacement.
+func TestPauseAfterUnusableBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := schedule(t.TempDir())
+		if err := os.WriteFile(filepath.Join(s.Dir, named(1, "000000")), []byte("damaged"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		core, logs := observer.New(zap.DebugLevel)
+		s.Log = zap.New(core)
+		storeOf(s).catchUpErr = errors.New("no leader")
+		run(t, s, time.Hour+30*time.Second)
+		if reads := logs.FilterMessage(verifyTask.Message).Len(); reads != 7 {
+			t.Errorf("the backup was read %d times in an hour, want 7", reads)
+		}
+
+		storeOf(s).catchUpErr = nil
+		run(t, s, time.Minute)
+		if got := s.Status().Latest.Name; !strings.Contains(got, "00000002") {
+			t.Errorf("a minute after the fault, the latest backup is %q, want number 2", got)
+		}
+	})
+}
