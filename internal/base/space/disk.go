@@ -184,15 +184,17 @@ func (d Disk) shortfallForSnapshot(size int64) int64 { return max(size-d.NextSna
 func (d Disk) snapshotIsDue(spare int64) bool {
 	// Half of the log's share in DiskFor must remain for the entries that arrive while the snapshot is being written.
 	allowed := max(spare, 0) + d.state()/4 + negligible
-	oldFiles := d.Log - emptyLog + max(d.Snapshot-d.state(), 0)
 
 	// A snapshot that needs the reserve stops writes, so it waits until the history has been shortened.
 	needed := d.state()
 	if d.History > MinHistory {
 		needed += int64(d.Reserve)
 	}
-	return oldFiles > allowed && d.NextSnapshot == 0 && d.Free >= needed
+	return d.OldFiles() > allowed && d.NextSnapshot == 0 && d.Free >= needed
 }
+
+// OldFiles returns how many bytes the next snapshot should free.
+func (d Disk) OldFiles() int64 { return d.Log - emptyLog + max(d.Snapshot-d.state(), 0) }
 
 // shortfallForOthers returns how much of the older backups to delete for the sake of other programs. Backups in the
 // default directory leave a fifth of the file system free, because a kubelet evicts pods below 15%. They can always use

@@ -26,6 +26,38 @@ type DiskPlanner struct {
 	RequestSnapshot func()  // must not wait
 
 	capacities []int64 // the latest results of space.Disk.Capacity, oldest first
+	snapshots  snapshotBackoff
+}
+
+// snapshotBackoff keeps a member from writing one snapshot after another if they free nothing, for example because a log
+// file cannot be deleted. It counts measurements, which are lookEvery apart.
+type snapshotBackoff struct {
+	oldFiles int64 // space.Disk.OldFiles when the pauses began
+	pause    int   // measurements between requests
+	left     int   // of the current pause
+}
+
+const (
+	maxSnapshotPause = int(time.Minute / lookEvery)
+	minFilesChange   = 4 << 20 // bytes; smaller changes of the old files do not show that a snapshot would help
+)
+
+// allows reports whether to request a snapshot now. due is space.Plan.WriteSnapshot. The pause doubles with each
+// request, and ends as soon as the old files grow or shrink. So it never delays a member whose log is filling the disk.
+func (b *snapshotBackoff) allows(due bool, oldFiles int64) bool {
+	if change := oldFiles - b.oldFiles; max(change, -change) >= minFilesChange {
+		*b = snapshotBackoff{oldFiles: oldFiles}
+	}
+	if !due {
+		return false
+	}
+	if b.left > 0 {
+		b.left--
+		return false
+	}
+	b.pause = min(max(2*b.pause, 1), maxSnapshotPause)
+	b.left = b.pause
+	return true
 }
 
 // capacitySamples is the number of measurements whose median is the usual capacity.
@@ -45,7 +77,7 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 		plan.Limits.Disk = plan.Limits.Volume
 	}
 	p.Monitor.stateLimits.Store(plan.Limits)
-	if plan.WriteSnapshot {
+	if p.snapshots.allows(plan.WriteSnapshot, disk.OldFiles()) {
 		p.RequestSnapshot()
 	}
 	if p.Backups != nil {

@@ -129,26 +129,44 @@ func DecodeHeader(b []byte) (SnapshotHeader, error) {
 // wraps ErrDisk. The file may use the disk reserve, because the log cannot shrink without it.
 //
 // A snapshot that does not fit fills the disk for a moment, for the log and for other programs too. So for noRoomPause
-// after such a failure, WriteSnapshot fails at once unless the snapshot seems to fit. NoRoom reports both failures.
+// after such a failure, WriteSnapshot fails at once unless the snapshot seems to fit. If the failed snapshot seemed to
+// fit too, for example because of a quota, it fails at once for a time that doubles with each failure. NoRoom reports
+// all these failures.
 func (s *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, err error) {
 	estimate := state.Memory() + state.History().Bytes()
-	if time.Since(s.noRoomAt.Load()) < noRoomPause {
-		if free, err := s.FreeBytes(); err == nil && free < estimate {
-			return 0, fmt.Errorf("%w: snapshot %d needs about %d MiB, but %d MiB are free: %w",
-				ErrDisk, h.Index, estimate>>20+1, free>>20, syscall.ENOSPC)
-		}
+	free, err := s.FreeBytes()
+	seemsToFit := err != nil || free >= estimate
+	last := s.noRoom.Load()
+	switch since := time.Since(last.at); {
+	case since < last.pause:
+		return 0, last.err
+	case since < noRoomPause && !seemsToFit:
+		return 0, fmt.Errorf("%w: snapshot %d needs about %d MiB, but %d MiB are free: %w",
+			ErrDisk, h.Index, estimate>>20+1, free>>20, syscall.ENOSPC)
 	}
 
 	size, err = s.writeSnapshot(h, state, 0)
+	var failure noRoomFailure
 	if NoRoom(err) {
-		s.noRoomAt.Store(time.Now())
+		failure = noRoomFailure{err: err, at: time.Now()}
+		if seemsToFit {
+			failure.pause = min(2*max(last.pause, time.Second), noRoomPause)
+		}
 	}
+	s.noRoom.Store(failure)
 	return size, err
 }
 
 // noRoomPause is the time between attempts to write a snapshot that seems not to fit. It may fit anyway, because its
 // size is an estimate, and some file systems compress their files.
 const noRoomPause = 5 * time.Minute
+
+// noRoomFailure is an attempt to write a snapshot that has filled the disk.
+type noRoomFailure struct {
+	err   error
+	at    time.Time
+	pause time.Duration // until the next attempt, however much space seems to be free
+}
 
 // writeSnapshot is like WriteSnapshot, but leaves reserve bytes free.
 func (s *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) (size int64, err error) {

@@ -200,3 +200,15 @@ func TestPipeNeedsNoReserve(t *testing.T) {
 	d := &Store{Dir: t.TempDir(), Reserve: 1 << 61}
 	must(t, second(d.KeepReserve(w).Write([]byte("line"))))
 }
+
+// No snapshot deletes a file that an operator has left beside the log, so that file does not count as log.
+func TestStrayFileIsNotLog(t *testing.T) {
+	s, _ := newTestDir(t, t.TempDir())
+	const stray = 8 << 20
+	must(t, os.WriteFile(filepath.Join(s.LogDir(), "0000000000000000-0000000000000000.wal.bak"), make([]byte, stray), 0o600))
+	files, err := s.Files()
+	must(t, err)
+	if files.Log == 0 || files.Log >= stray {
+		t.Errorf("the log has %d bytes, want only its segments", files.Log)
+	}
+}

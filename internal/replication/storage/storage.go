@@ -74,8 +74,8 @@ type Store struct {
 	mark     syncMark            // its content
 	starts   []recovery.Position // the content of the file "starts"
 
-	noInodesSince atomic.Int64          // when the file system ran out of inodes, as UnixNano, or 0 while it has some
-	noRoomAt      wait.Value[time.Time] // when a snapshot last filled the disk
+	noInodesSince atomic.Int64              // when the file system ran out of inodes, as UnixNano, or 0 while it has some
+	noRoom        wait.Value[noRoomFailure] // zero unless the last attempt to write a snapshot filled the disk
 
 	closed      atomic.Bool
 	interrupted atomic.Bool // see Interrupt
@@ -388,7 +388,9 @@ func (s *Store) beginFileWork() (done func(), err error) {
 // Files measures the file system, the log including its preallocated space, and the snapshots.
 func (s *Store) Files() (files space.Files, err error) {
 	for _, info := range statAll(s.LogDir()) {
-		files.Log += info.Size()
+		if ext := filepath.Ext(info.Name()); ext == ".wal" || ext == ".tmp" { // no snapshot would free any other file
+			files.Log += info.Size()
+		}
 	}
 	for _, info := range statAll(s.SnapshotDir()) {
 		if files.Snapshot == 0 && strings.HasSuffix(info.Name(), ".snap.db") { // the oldest one
