@@ -21,6 +21,9 @@ import (
 // member has stopped or is unreachable.
 const watchProgress = 2 * time.Second
 
+// maxListDelay is the longest pause after a member has sent only a part of the keys. The next attempt starts over.
+const maxListDelay = 30 * time.Second
+
 // WatchOptions specify where a watch starts, and what it returns.
 type WatchOptions struct {
 	// Initial makes the watch start with one change that contains all existing keys, and has its
@@ -68,7 +71,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 			case err == nil && ctx.Err() == nil: // the member has ended the stream
 				c.switchEndpoint(r.endpoint)
 				sleep(ctx, w.pause)
-				w.pause = min(2*w.pause, maxRetryDelay)
+				w.pause = min(2*w.pause, w.maxPause())
 			case err == nil: // ctx has ended, and the next attempt returns its error
 			case errors.Is(err, api.CodeRevisionCompacted) && (o.Initial || o.AllowGaps):
 				w.missing = max(w.missing, w.from)
@@ -94,12 +97,27 @@ func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, err
 			if err == nil && change.Revision <= list.Revision {
 				continue // the latest list already contains this change
 			}
-			for read := err == nil; read; read = ctx.Err() == nil && IsTemporary(err) {
-				list, err = c.List(ctx, keys, nil)
+			if err == nil {
+				list, err = c.keepListing(ctx, keys)
 			}
 			if !yield(list, err) {
 				return
 			}
+		}
+	}
+}
+
+// keepListing calls List until it succeeds or fails permanently, or ctx ends.
+func (c *Client) keepListing(ctx context.Context, keys Range) (api.List, error) {
+	pause := maxRetryDelay
+	for {
+		list, err := c.List(ctx, keys, nil)
+		if ctx.Err() != nil || !IsTemporary(err) {
+			return list, err
+		}
+		if len(list.Items) > 0 { // the next attempt reads these pages again
+			sleep(ctx, pause)
+			pause = min(2*pause, maxListDelay)
 		}
 	}
 }
@@ -137,6 +155,14 @@ func (w *watch) query(keys Range) url.Values {
 // startsOver reports whether the next request gets the existing keys first.
 func (w *watch) startsOver() bool { return w.from == 0 && (w.o.Initial || w.missing > 0) }
 
+// maxPause returns the longest pause after a stream has ended.
+func (w *watch) maxPause() time.Duration {
+	if w.startsOver() {
+		return maxListDelay
+	}
+	return maxRetryDelay
+}
+
 // read returns changes until the stream ends for any reason. w.from is then the next revision to
 // request.
 func (w *watch) read(h http.Header, body io.Reader) error {
@@ -162,7 +188,6 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 			return err
 		}
 
-		w.pause = minRetryDelay
 		if change.Compacted {
 			return &Error{
 				Title:           "Not in the history",
@@ -189,6 +214,7 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		}
 
 		w.from = change.Revision + 1
+		w.pause = minRetryDelay
 		if change.Overflow {
 			return nil
 		}

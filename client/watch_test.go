@@ -209,3 +209,33 @@ func TestFollowStartsDuringOutage(t *testing.T) {
 		t.Error("Follow returned nothing")
 	})
 }
+
+// The pause grows while a member sends only a part of the keys, because each attempt reads all of them again.
+func TestInterruptedLists(t *testing.T) {
+	firstPage := responds(200, `{"revision":8,"items":[{"key":"a"}],"next":"a"}`)
+	for name, m := range map[string]member{
+		"the initial change": streams(true, change(8, `,"initial":true,"more":true`, "a")),
+		"the second page": func(req *http.Request) (*http.Response, error) {
+			switch {
+			case req.URL.Path == "/v1/watch":
+				return streams(false, change(8, `,"initial":true`))(req)
+			case req.URL.Query().Has("after"):
+				return down(req)
+			}
+			return firstPage(req)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cl, f := newFake(t, after(time.Millisecond, m))
+			ctx, cancel := context.WithCancel(t.Context()) // with a deadline, one call would keep retrying its page
+			time.AfterFunc(time.Hour, cancel)
+			for range cl.Follow(ctx, Range{Prefix: "x"}) {
+				break // the error of ctx
+			}
+			starts := slices.DeleteFunc(f.asked(), func(request string) bool { return strings.Contains(request, "after=") })
+			if len(starts) < 80 || len(starts) > 135 {
+				t.Errorf("%s is interrupted: %d attempts in an hour, want one every 30 to 40 s", name, len(starts))
+			}
+		})
+	}
+}
