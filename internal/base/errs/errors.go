@@ -168,6 +168,8 @@ var (
 		"allow more time with ?timeout=, or retry later")
 	ReadTimeout = unknown(api.CodeCommitTimeout, "Timed out", "the data could not be read in time",
 		"retry, or allow more time with ?timeout=; consistency=stale reads the data that this member has")
+	Lagging = unknown(api.CodeUnavailable, "Member unavailable", "this member lags too far behind to confirm the renewal",
+		"retry on another member; if this persists, check this member's connection to the leader")
 	CommitTimeout = unknown(api.CodeCommitTimeout, "Timed out", "the request did not complete in time",
 		"the write may still take effect: read the key before you retry, or allow more time with ?timeout=")
 

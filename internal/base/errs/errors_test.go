@@ -66,6 +66,7 @@ func TestDeclarations(t *testing.T) {
 		Incomplete:             "400 incomplete not_applied",
 		NotProposed:            "429 overloaded not_applied",
 		ReadTimeout:            "504 commit_timeout unknown",
+		Lagging:                "503 unavailable unknown",
 		CommitTimeout:          "504 commit_timeout unknown",
 		Internal:               "500 internal unknown",
 		Canceled:               "504 commit_timeout unknown",

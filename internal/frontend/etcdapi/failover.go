@@ -26,6 +26,15 @@ import (
 // it to mean that the write was never sent, so use it only for writes that had no effect.
 var errRetryWrite = status.Error(codes.Unavailable, "there is no connection available")
 
+// errLagging is the status for errs.Lagging.
+var errLagging = status.Error(codes.Unavailable, errs.Lagging.Error())
+
+// shouldLeave reports whether a client whose call has failed with err should use another member.
+func (s *Server) shouldLeave(err error) bool {
+	_, why := s.node.Unavailable()
+	return why != nil || errors.Is(err, errLagging)
+}
+
 var writeMethods = []string{
 	pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName, pb.KV_Compact_FullMethodName,
 }
@@ -60,23 +69,23 @@ func refuseWatch(ctx context.Context, why error) error {
 	return watchError(ctx, why)
 }
 
-// abortIfUnavailable breaks the connection after the body of a 503 response, if this member is unavailable. Patroni and
+// abortIfUnavailable breaks the connection after the body of a 503 response, if the client should leave. Patroni and
 // other JSON clients switch members only after a connection error; after any response, they retry on the same one.
-func (j *jsonStream) abortIfUnavailable() {
-	if _, why := j.s.node.Unavailable(); why != nil {
+func (j *jsonStream) abortIfUnavailable(err error) {
+	if j.s.shouldLeave(err) {
 		_ = j.control.Flush()       // an error means that the client has left
 		panic(http.ErrAbortHandler) // panic: net/http closes the connection
 	}
 }
 
-// askToReconnect makes the gRPC client of a failed call open a new connection, if this member is unavailable. A client
+// askToReconnect makes the gRPC client of a failed call open a new connection, if the client should leave. A client
 // behind a load balancer has no other way to reach another member.
-func (s *Server) askToReconnect(ctx context.Context) {
+func (s *Server) askToReconnect(ctx context.Context, err error) {
 	c := connOf(ctx)
 	if c == nil || !c.client.MayReconnect() {
 		return
 	}
-	if _, why := s.node.Unavailable(); why != nil {
+	if s.shouldLeave(err) {
 		c.mustReconnect.Store(true)
 	}
 }

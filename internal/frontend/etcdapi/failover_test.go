@@ -85,6 +85,39 @@ func TestClientWithOneAddressFailsOver(t *testing.T) {
 	}
 }
 
+// A lagging member is not unavailable, but its clients must still leave it to renew their leases.
+func TestRenewalsLeaveLaggingMember(t *testing.T) {
+	t.Parallel()
+	bad, good := serve(t), serve(t)
+	bad.grant(t, 1)
+	good.grant(t, 1)
+	bad.lagging.Store(true)
+	balance := func(ctx context.Context, _ string) (net.Conn, error) {
+		target := bad
+		if bad.renewCalls.Load() > 0 {
+			target = good
+		}
+		return new(net.Dialer).DialContext(ctx, "tcp", strings.TrimPrefix(target.url, "http://"))
+	}
+	c := bad.dial(t, clientv3.Config{DialOptions: []grpc.DialOption{grpc.WithContextDialer(balance)}})
+	responses, err := c.KeepAlive(t.Context(), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r := <-responses; r == nil {
+		t.Error("etcd's client gave up its lease, want it to renew the lease on the other member")
+	}
+
+	resp, err := http.Post(bad.url+"/v3/lease/keepalive", "application/json", strings.NewReader(`{"ID":"1"}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if _, err := io.ReadAll(resp.Body); resp.StatusCode != 503 || !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("a JSON client got status %d and %v, want 503 and a broken connection", resp.StatusCode, err)
+	}
+}
+
 // A client must not repeat a write that may have taken effect.
 func TestUnknownOutcomeIsNotRetried(t *testing.T) {
 	n := serve(t)

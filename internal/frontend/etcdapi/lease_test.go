@@ -93,6 +93,22 @@ func TestManyRenewals(t *testing.T) {
 	}
 }
 
+// The store learns the shortest TTL on a stream, because that lease's next renewal may be waiting behind any other.
+func TestStreamRemembersShortestTTL(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	n.Apply(kv.Command{Op: kv.OpGrant, Lease: 2, TTL: time.Minute})
+	ctx := directCall(t)
+	for _, id := range []int64{2, 1, 2, 2} {
+		if _, err := n.server.renew(ctx, []int64{id}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := time.Duration(n.shortestTTL.Load()); got != 10*time.Second {
+		t.Errorf("the shortest TTL is %v, want 10s", got)
+	}
+}
+
 // A renewal that fails gets no response, because a TTL of 0 would make the client give up its lease.
 func TestRenewalWithoutLeader(t *testing.T) {
 	n := serve(t)

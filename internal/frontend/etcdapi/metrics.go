@@ -110,7 +110,7 @@ func (s *Server) runCall(ctx context.Context, of method, call func() error) erro
 		series.succeeded.Inc()
 	} else {
 		s.calls.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
-		s.askToReconnect(ctx)
+		s.askToReconnect(ctx, err)
 	}
 	if series.seconds != nil {
 		series.seconds.Observe(time.Since(start).Seconds())

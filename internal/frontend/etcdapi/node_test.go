@@ -33,7 +33,9 @@ type testNode struct {
 	server  *Server
 	propose func() // called by Propose, if not nil
 
-	renewCalls atomic.Int64
+	renewCalls  atomic.Int64
+	shortestTTL atomic.Int64 // of the latest renewal
+	lagging     atomic.Bool  // renewals fail with errs.Lagging
 
 	mu struct {
 		sync.Mutex
@@ -67,7 +69,12 @@ func (n *testNode) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 func (n *testNode) Renew(ctx context.Context, renewals []*frontend.Renewal) {
 	n.renewCalls.Add(1)
 	for _, r := range renewals {
-		r.Result, r.Err = n.Propose(ctx, r.Command)
+		n.shortestTTL.Store(int64(r.ShortestTTL))
+		if n.lagging.Load() {
+			r.Err = errs.Lagging
+		} else {
+			r.Result, r.Err = n.Propose(ctx, r.Command)
+		}
 	}
 }
 
