@@ -30,6 +30,10 @@ its entire log or, if that is damaged, the part before the damage. Data that onl
 is lost, and they cannot rejoin. The history is discarded, so earlier changes can no longer be undone.
 On a terminal, the command asks for confirmation.
 
+First check on the other members' own machines that they are stopped. This command cannot tell a
+stopped member from one that it cannot reach. If they are running, you get two clusters that both
+accept writes.
+
 If several members are left, recover the one with the newest log: stop all of them, and run this
 command with --dry-run for each. Choose the highest last term, even if its last index is lower.
 Only if the terms are equal, choose the highest last index.
@@ -64,6 +68,8 @@ func confirmRecovery(c *cobra.Command, dir string) error {
   - Writes that reached only the other members are lost, even if they were acknowledged.
   - The other members cannot rejoin with their data.
   - The history is discarded, so earlier changes can no longer be undone.
+  - If the other members are running, but unreachable from here, there will be two clusters that both accept writes.
+Check on their own machines that they are stopped.
 If you can bring a majority back, do that instead. If several members are left, first compare their logs with --dry-run.
 `, dir)
 	return (&call{Command: c}).agree("Force a new cluster?")

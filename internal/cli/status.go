@@ -26,7 +26,7 @@ func statusCommand() *cobra.Command {
 each member. The first word is the verdict, which determines the exit code:
 
   0  Healthy      all members are up, and none has a problem
-  3  Impaired     the cluster works, but a member is down or has a problem, such as failing backups
+  3  Impaired     the cluster works, but a member does not respond or has a problem, such as failing backups
   1  Unavailable  the cluster has no working majority, or cannot be reached
 
 LAG is the number of committed log entries that a member has not applied yet, and SYNC is the duration
@@ -41,8 +41,11 @@ its term, feature level and leader priority), or the error if it has not respond
 func (c *call) showStatus() error {
 	s, err := c.surveyMembers()
 	if err == nil && s.verdict() == unavailable {
-		c.awaitReadyMember()
+		isReady := c.awaitReadyMember()
 		s, err = c.surveyMembers()
+		if isReady && s.verdict() == unavailable {
+			s.blameLinks()
+		}
 	}
 	if err != nil {
 		return c.showUnreachable(err)
@@ -103,12 +106,14 @@ func (c *call) surveyMember(m api.Member) (memberState, error) {
 const electionWait = 3 * time.Second
 
 // awaitReadyMember waits for an election to end. It also moves the client to a member that works, if there is one,
-// because a member that is cut off considers all others down.
-func (c *call) awaitReadyMember() {
+// because a member that is cut off considers all others down. It reports whether that member has served a linearizable
+// read.
+func (c *call) awaitReadyMember() bool {
 	ctx, cancel := context.WithTimeout(c.Context(), min(electionWait, c.options.Timeout))
 	defer cancel()
-	c.retryNotice.Do(func() {})                        // it would appear before the verdict
-	_ = c.Do(ctx, http.MethodGet, "/readyz", nil, nil) // if it fails, the next survey shows why
+	c.retryNotice.Do(func() {}) // it would appear before the verdict
+	err := c.Do(ctx, http.MethodGet, "/readyz", nil, nil)
+	return err == nil // otherwise the next survey shows why
 }
 
 // assessment is the start of each line of JSON.

@@ -119,14 +119,14 @@ func TestStatusVerdict(t *testing.T) {
 	} {
 		s := healthySurvey()
 		x.change(s)
-		url := serveFixedSurvey(t, s, true)
-		code, stdout, stderr := runStatus(t, url)
+		url := serveFixedSurvey(t, s, len(s.statuses()) == len(s)) // members that do not respond are really down
+		code, stdout, stderr := runStatus(t, url, "--timeout", "1s")
 		if code != x.code || !strings.HasPrefix(stdout, x.want) || stderr != "" {
 			t.Errorf("%s: the exit code is %d, want %d, the prefix %q and an empty stderr\nstdout: %s\nstderr: %s",
 				name, code, x.code, x.want, stdout, stderr)
 		}
 
-		code, stdout, _ = runStatus(t, url, "--json")
+		code, stdout, _ = runStatus(t, url, "--timeout", "1s", "--json")
 		word, _, _ := strings.Cut(strings.ToLower(x.want), ":")
 		lines := slices.Collect(strings.Lines(stdout))
 		if code != x.code || len(lines) != len(s) {
@@ -137,6 +137,36 @@ func TestStatusVerdict(t *testing.T) {
 			if !strings.HasPrefix(line, `{"verdict":"`+word) || !strings.Contains(line, fmt.Sprintf(`"id":%d,`, i+1)) {
 				t.Errorf("%s: the JSON line is %s, want the verdict %q and the ID %d", name, line, word, i+1)
 			}
+		}
+	}
+}
+
+// A member that serves linearizable reads proves that a majority is up, even if it cannot reach that majority.
+func TestStatusWithBrokenLinks(t *testing.T) {
+	const (
+		cutOff  = "Impaired: the cluster has a majority, but the responding member cannot reach member "
+		stalled = "Unavailable: the cluster has a leader, but cannot commit"
+	)
+	stall := func(s *api.Status) { s.CommitStalled = true }
+	for name, x := range map[string]struct {
+		unreachable, stalled []int
+		code                 int
+		want                 string // the start of the output
+	}{
+		"reaches no voter":                 {[]int{2, 3}, nil, 3, cutOff + "2 or member 3;"},
+		"reaches only the leader":          {[]int{1, 3}, nil, 3, cutOff + "1 or member 3;"},
+		"does not reach the leader":        {[]int{2}, nil, 3, cutOff + "2;"},
+		"the leader cannot commit":         {[]int{1, 3}, []int{2}, 1, stalled},
+		"a follower sees no commits":       {[]int{2, 3}, []int{1}, 1, stalled},
+		"only a learner is behind on them": {[]int{1, 3}, []int{4}, 3, cutOff},
+	} {
+		s := healthySurvey()
+		s.stop(x.unreachable...)
+		s.change(stall, x.stalled...)
+		code, stdout, _ := runStatus(t, serveFixedSurvey(t, s, true))
+		if code != x.code || !strings.HasPrefix(stdout, x.want) || strings.Contains(stdout, "recover") {
+			t.Errorf("%s: the exit code is %d, want %d, the prefix %q and no advice to recover\n%s",
+				name, code, x.code, x.want, stdout)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +19,7 @@ type memberState struct {
 	status  api.Status    // zero if the member has not responded
 	failure *client.Error // why the member has not responded
 	advice  []string      // about its configuration
+	cutOff  bool          // see blameLinks
 }
 
 func (m memberState) up() bool { return m.failure == nil }
@@ -37,6 +39,24 @@ func (s survey) name(id uint64) string {
 		}
 	}
 	return displayName(id, "")
+}
+
+// blameLinks is called if the responding member has just served a linearizable read. That proves that a majority is
+// up, so the voters that have not responded may only be cut off from that member.
+func (s survey) blameLinks() {
+	for i, m := range s {
+		s[i].cutOff = !m.up() && m.Role == api.RoleVoter
+	}
+}
+
+// cutOff returns the names of the voters that blameLinks has marked.
+func (s survey) cutOff() (names []string) {
+	for _, m := range s {
+		if m.cutOff {
+			names = append(names, s.name(m.ID))
+		}
+	}
+	return names
 }
 
 type verdict string
@@ -65,6 +85,10 @@ func (s survey) reason() string {
 	if outage := s.outage(); outage != "" {
 		return outage
 	}
+	if names := s.cutOff(); len(names) > 0 {
+		return "the cluster has a majority, but the responding member cannot reach member " +
+			strings.Join(names, " or member ") + "; check the network"
+	}
 
 	text := fmt.Sprintf("%s; member %s is the leader", countUp(len(s.statuses()), len(s), "member"), s.name(s.leader().ID))
 	switch names := s.withProblems(); {
@@ -77,7 +101,8 @@ func (s survey) reason() string {
 }
 
 // outage returns why the cluster does not work, or "" if it does. A leader's own view is not enough: the leader takes a
-// moment to notice that it has lost its majority. So the voters must respond, and confirm that they follow it.
+// moment to notice that it has lost its majority. So the voters must respond, and confirm that they follow it, unless a
+// read has proved that; see blameLinks.
 func (s survey) outage() string {
 	leader := s.leader()
 	var up, following, serving int
@@ -101,6 +126,10 @@ func (s survey) outage() string {
 	switch {
 	case s.voters() == 0:
 		return "the responding member has not joined a cluster yet"
+	case s.commitStalled() && len(s.cutOff()) > 0:
+		return "the cluster has a leader, but cannot commit writes; check the disks and the network"
+	case len(s.cutOff()) > 0:
+		return ""
 	case up < quorum:
 		return countUp(up, s.voters(), "voter") + ", which is not a majority; " +
 			"start the others, or check the network; if they are lost, see pontoon recover --help"
@@ -112,6 +141,14 @@ func (s survey) outage() string {
 		return "no member is serving clients"
 	}
 	return ""
+}
+
+// commitStalled reports whether writes are waiting in vain. If the leader has not responded, its followers are asked.
+func (s survey) commitStalled() bool {
+	if leader := s.leader(); leader.ID != 0 {
+		return leader.CommitStalled
+	}
+	return slices.ContainsFunc(s.statuses(), func(status api.Status) bool { return status.CommitStalled })
 }
 
 // countUp returns a text such as "2 of 3 members are up".

@@ -37,6 +37,32 @@ func TestConsoleHealth(t *testing.T) {
 	b.waitForText("#health", "Unavailable")
 }
 
+// The verdict is true if the member in use cannot reach the others, or if a voter still reports itself as a learner.
+func TestConsoleHealthWithPartialView(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	follower := s.Others(s.Leader())[0]
+	b := newTab(t, 1280, 800)
+	b.open(s.Procs[follower].URL + "/#cluster")
+	b.waitForText("#health", "Healthy")
+
+	b.eval(`window.direct = fetch, window.fetch = async (url, options) =>
+		url.includes('member=') ? Response.json({code: 'member_silent'}, {status: 504}) : direct(url, options), true`)
+	b.waitForText("#health", "Impaired")
+	b.waitForText("body", "The cluster has a majority, but")
+
+	// The majority consists of the leader and the member that was promoted.
+	b.eval(`window.fetch = async (url, options) => {
+		const response = await direct(url, options);
+		if (!url.includes('/v1/status')) return response;
+		const status = await response.json();
+		if (!url.includes('member=')) return Response.json({...status, leader: 0});
+		return Response.json(status.role === 'leader' ? status : {...status, role: 'learner', problems: ['promoted']});
+	}, true`)
+	b.waitForText("#problems", "promoted")
+	b.waitForText("#health", "Impaired")
+}
+
 // The page combines the backups of all members.
 func TestConsoleBackups(t *testing.T) {
 	t.Parallel()

@@ -2,12 +2,15 @@ package status
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/quota"
@@ -37,7 +40,8 @@ const (
 // report is the latest status of a voter.
 type report struct {
 	api.Status
-	at time.Time
+	at     time.Time
+	silent bool // it has not responded to the latest poll
 }
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
@@ -63,6 +67,7 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 			known = r.pollVoters(ctx, Path+"?"+query, known)
 			r.shareDataLimit(known)
 			r.shareShortage(known)
+			linksTask.Report(r.o.Log, r.checkLinks(known))
 			pause = r.pauseAfter(known)
 		}
 
@@ -136,10 +141,11 @@ func (r *Reporter) pollVoters(ctx context.Context, path string, before map[uint6
 	for i, id := range ids {
 		all.Go(func() {
 			st, err := r.getStatus(ctx, id, path)
-			reports[i] = report{st, time.Now()}
+			reports[i] = report{Status: st, at: time.Now()}
 			if previous, ok := before[id]; ok && err != nil {
 				reports[i] = previous
 			}
+			reports[i].silent = err != nil
 		})
 	}
 	all.Wait()
@@ -196,8 +202,39 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 
 // isDown reports whether a voter is down, and not just unreachable from this member.
 func (r *Reporter) isDown(id uint64, known map[uint64]report) bool {
-	reachesLeader := func(p api.Peer) bool { return p.ID == id && p.Active }
-	return time.Since(known[id].at) > silenceLimit && !slices.ContainsFunc(known[r.Leader()].Peers, reachesLeader)
+	return time.Since(known[id].at) > silenceLimit && !known[r.Leader()].reaches(id)
+}
+
+// reaches reports whether the voter had a connection to another member.
+func (v report) reaches(id uint64) bool {
+	return slices.ContainsFunc(v.Peers, func(p api.Peer) bool { return p.ID == id && p.Active })
+}
+
+var linksTask = logging.Task{
+	Name:    "peer links",
+	Message: "cannot connect to voters that are running; the next election may fail",
+	Hint:    "check the firewalls and routes between the members",
+	Grace:   20 * time.Second, // members notice a stop or a restart at different times
+}
+
+// checkLinks returns an error that names the running voters to which this voter has no connection. Followers need their
+// links to each other only in an election, so nothing else would show the problem before then.
+func (r *Reporter) checkLinks(known map[uint64]report) error {
+	self, isVoter := known[r.o.Config.ID]
+	if !isVoter {
+		return nil
+	}
+	lead := r.Leader()
+	leader := known[lead]
+	var broken []error
+	for _, id := range slices.Sorted(maps.Keys(known)) {
+		isCutOff := known[id].silent && !self.reaches(id) // polls also time out on a slow link
+		isRunning := id == lead || (!leader.silent && leader.reaches(id))
+		if isCutOff && isRunning {
+			broken = append(broken, fmt.Errorf("no connection to member %d", id))
+		}
+	}
+	return errors.Join(broken...)
 }
 
 // roomOfVoters returns how much data and history each voter has room for.

@@ -4,18 +4,24 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consensus"
 )
 
 // newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns another member's status,
@@ -215,4 +221,64 @@ func TestOwnLimitIsInMinority(t *testing.T) {
 		close(respond)
 		wantLimit("after", 500)
 	})
+}
+
+// connectedLoop is a raft loop that has connections to the members in it.
+type connectedLoop []uint64
+
+func (connectedLoop) QueuedProposals() int { return 0 }
+
+func (l connectedLoop) PeerStatuses(context.Context) (map[uint64]consensus.PeerStatus, error) {
+	all := map[uint64]consensus.PeerStatus{}
+	for _, id := range l {
+		all[id] = consensus.PeerStatus{Alive: true}
+	}
+	return all, nil
+}
+
+// Member 1 reports the running voters to which it has no connection. The leader is member 2.
+func TestBrokenLinks(t *testing.T) {
+	const always = time.Hour
+	for name, tt := range map[string]struct {
+		connected     connectedLoop
+		silent        []uint64      // they respond only to the first poll
+		leaderReaches time.Duration // how long the leader has a connection to member 3
+		learner       uint64
+		want          string
+	}{
+		"a follower is cut off":      {connectedLoop{2}, []uint64{3}, always, 0, "no connection to member 3"},
+		"the leader is cut off":      {connectedLoop{3}, []uint64{2}, always, 0, "no connection to member 2"},
+		"a follower is down":         {connectedLoop{2}, []uint64{3}, 0, 0, ""},
+		"the leader notices it late": {connectedLoop{2}, []uint64{3}, 15 * time.Second, 0, ""},
+		"a follower is far away":     {connectedLoop{2, 3}, []uint64{3}, always, 0, ""},
+		"the leader is far away":     {connectedLoop{2}, []uint64{2, 3}, always, 0, ""},
+		"a learner is cut off":       {connectedLoop{2}, []uint64{3}, always, 3, ""},
+		"this member is a learner":   {connectedLoop{2}, []uint64{3}, always, 1, ""},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var members []membership.Member
+			for id := uint64(1); id <= 3; id++ {
+				members = append(members, membership.Member{ID: id, Learner: id == tt.learner})
+			}
+			start := time.Now()
+			r := newReporter(members, func(id uint64) *api.Status {
+				if slices.Contains(tt.silent, id) && time.Since(start) > 0 {
+					return nil
+				}
+				return &api.Status{Peers: []api.Peer{{ID: 3, Active: time.Since(start) < tt.leaderReaches}}}
+			})
+			core, logs := observer.New(zap.ErrorLevel)
+			r.o.Log = logging.TrackFailures(zap.New(core))
+			r.o.Loop = tt.connected
+			monitorVoters(r, time.Minute)
+
+			var got string
+			for _, line := range logs.All() {
+				got += fmt.Sprint(line.ContextMap()["error"])
+			}
+			if inStatus := len(logging.Failures(r.o.Log)) > 0; got != tt.want || inStatus != (tt.want != "") {
+				t.Errorf("%s: logged %q (in the status: %v), want %q in both", name, got, inStatus, tt.want)
+			}
+		})
+	}
 }

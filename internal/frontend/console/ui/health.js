@@ -2,7 +2,7 @@
 // in internal/cli/survey.go.
 
 import {$, el, formatDuration, plural, setText} from './lib.js';
-import {findLeader, memberName, members, polls} from './members.js';
+import {findLeader, isCutOff, memberName, members, polls} from './members.js';
 import {formatTime} from './times.js';
 
 const maxClockSkewSeconds = 60; // a backup that is dated further than this in the future causes a warning
@@ -44,13 +44,14 @@ function describeHealth(statuses, problems) {
 // isAvailable reports whether a majority follows a leader that commits writes, and some member serves clients.
 function isAvailable(statuses) {
   const leader = findLeader(statuses);
+  if (isCutOff) return !(leader ? [leader] : statuses).some(status => status.commit_stalled);
   if (!leader || leader.commit_stalled) return false;
   const following = statuses.filter(status => status.leader === leader.id);
-  const hasMajority = following.filter(isVoter).length > members().filter(isVoter).length / 2;
-  return hasMajority && following.some(servesClients);
+  const voters = members().filter(member => member.role === 'voter'); // a promoted member may not know its role yet
+  const followingVoters = voters.filter(voter => following.some(status => status.id === voter.id));
+  return followingVoters.length > voters.length / 2 && following.some(servesClients);
 }
 
-const isVoter = ({role}) => role !== 'learner';
 const servesClients = status => !status.unavailable && !status.diverged;
 
 function drawProblems(problems) {
