@@ -159,6 +159,48 @@ func TestPendingProposalBytesAreBounded(t *testing.T) {
 	}
 }
 
+// forward gives the member a proposal from member 2 that puts key.
+func (n *testNode) forward(key string) {
+	m := message(raftpb.MsgProp, 2, 0)
+	m.Entries = []*raftpb.Entry{{Data: testBatch(key, "v")}}
+	n.Step(m)
+}
+
+// A pending proposal no longer counts toward the size limit once raft has taken it.
+func TestPendingProposalBytesAreReleased(t *testing.T) {
+	n := newLeader(t)
+	n.proposer.dropped = true // proposals wait until the next tick
+	n.forward("k")
+	if n.proposer.pendingBytes == 0 {
+		t.Fatal("before the tick, 0 bytes are pending, want the size of the proposal")
+	}
+
+	n.Tick()
+	n.settle(t)
+	if got := n.proposer.pendingBytes; got != 0 {
+		t.Errorf("after the tick, %d proposals and %d bytes are pending, want none",
+			len(n.proposer.pendingProposals), got)
+	}
+}
+
+// Raft drops proposals during a leadership transfer. A forwarded one stays pending however often that happens, and is
+// appended when the transfer has failed.
+func TestDroppedProposalStaysPending(t *testing.T) {
+	n := newLeader(t)
+	before := n.last()
+	n.node.TransferLeader(3)
+	n.forward("k")
+	n.follow(t, 2, 2, 3) // the leader retries at each tick
+	if got := len(n.proposer.pendingProposals); got != 1 {
+		t.Fatalf("during the transfer, %d proposals are pending, want 1", got)
+	}
+
+	n.follow(t, n.Config.ElectionTicks, 2, 3)
+	if got := n.last() - before; got != 1 {
+		t.Errorf("after the transfer has timed out, the leader has appended %d entries, want 1", got)
+	}
+}
+
 // The total size of the proposals that a leader accepts while nothing is committed is limited.
 func TestUncommittedBytesAreBounded(t *testing.T) {
 	n := newTestNode(t)
@@ -270,17 +312,12 @@ func TestOldCommandWaitsForElection(t *testing.T) {
 // overtaken.
 func TestForwardedProposalsKeepTheirOrder(t *testing.T) {
 	n := newLeader(t)
-	forward := func(key string) {
-		m := message(raftpb.MsgProp, 2, 0)
-		m.Entries = []*raftpb.Entry{{Data: testBatch(key, "v")}}
-		n.Step(m)
-	}
 	before := n.last()
 	n.proposer.dropped = true
-	forward("first")
+	n.forward("first")
 	n.proposer.dropped = false
 	n.proposer.overlap = true
-	forward("second")
+	n.forward("second")
 	n.settle(t)
 
 	entries, err := n.memLog.Entries(before+1, n.last()+1, math.MaxUint64)
@@ -324,9 +361,7 @@ func TestProposalsKeepLeader(t *testing.T) {
 	n := newLeader(t)
 	read := n.Reads.Join()
 	for range 2 * n.electionTimeoutTicks() {
-		m := message(raftpb.MsgProp, 2, 0)
-		m.Entries = []*raftpb.Entry{{Data: testBatch("k", "v")}}
-		n.Step(m)
+		n.forward("k")
 		n.Tick()
 		n.settle(t)
 	}
@@ -341,5 +376,19 @@ func TestProposalsKeepLeader(t *testing.T) {
 	}
 	if n.isLeader() {
 		t.Error("the member still leads after an election timeout without any message, want it to step down")
+	}
+}
+
+// A proposal shows only that its sender is active. With five voters, the leader and one follower are not a majority.
+func TestProposalsOfMinorityDoNotKeepLeader(t *testing.T) {
+	n := restoreTestNode(t, withMembers(5, 5))
+	n.lead(t)
+	for range 2 * n.electionTimeoutTicks() {
+		n.forward("k")
+		n.Tick()
+		n.settle(t)
+	}
+	if n.isLeader() {
+		t.Error("the member still leads after two election timeouts with only one follower, want it to step down")
 	}
 }

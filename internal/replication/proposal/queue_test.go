@@ -224,6 +224,17 @@ func TestOnlyOvertakenBatchesAreRepeated(t *testing.T) {
 	q.wantDue(t, 100*retryTicks, 0, false)
 }
 
+// A batch that was overtaken is repeated, even if an earlier batch has been applied since then.
+func TestBatchStaysOvertaken(t *testing.T) {
+	q := NewQueue(1, 1, 1<<20, func() {})
+	for range 3 {
+		q.forward(1, 0)
+	}
+	q.applied(3)
+	q.applied(1)
+	q.wantDue(t, retryTicks, 1, false)
+}
+
 // A batch from before the machine was reverted has a higher number, but does not overtake the batches of this process.
 func TestForeignBatchOvertakesNothing(t *testing.T) {
 	q := NewQueue(1, 1, 1<<20, func() {})
