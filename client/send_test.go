@@ -118,6 +118,20 @@ func TestLargeWrites(t *testing.T) {
 	}
 }
 
+// A confirmation extends an attempt only until the deadline of the call.
+func TestConfirmedWriteEndsAtTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 10 * time.Second
+		c, _ := newFake(t, frozen, frozen, confirms(frozen)) // the first two use more than half of the time
+		c.options.Timeout = timeout
+		began := time.Now()
+		_, err := c.Put(t.Context(), "k", make([]byte, largeWriteBytes), nil)
+		if took := time.Since(began); !errors.Is(err, context.DeadlineExceeded) || took != timeout {
+			t.Errorf("Put returned after %v with the error %v, want a timeout after %v", took, err, timeout)
+		}
+	})
+}
+
 // Neither a failed call nor a long outage makes later attempts longer.
 func TestFailuresDoNotDelayFailover(t *testing.T) {
 	for _, size := range []int{1, largeWriteBytes} {

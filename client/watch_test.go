@@ -124,6 +124,39 @@ func TestWatchResumes(t *testing.T) {
 	}
 }
 
+// The error of a watch comes with the revision after which a new watch can continue without skipping a change.
+func TestWatchErrorHasRevision(t *testing.T) {
+	rejected := failsWith(api.CodeUnauthenticated, api.OutcomeNotApplied)
+	compacted := failsWith(api.CodeRevisionCompacted, api.OutcomeNotApplied)
+	oneChange := streams(true, change(9, "", "a"))
+	for _, c := range []struct {
+		name   string
+		o      *WatchOptions
+		member member
+		want   int64
+	}{
+		{"at the start", nil, rejected, 0},
+		{"at the start, with From", &WatchOptions{From: 5}, rejected, 4},
+		{"before any change", nil, then(streams(true), rejected), 7},
+		{"after a change", nil, then(oneChange, rejected), 9},
+		{"during a gap", &WatchOptions{AllowGaps: true}, then(oneChange, compacted, rejected), 9},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cl, _ := newFake(t, c.member)
+			var revision int64
+			var lastErr error
+			for change, err := range cl.Watch(t.Context(), Range{}, c.o) {
+				revision = change.Revision
+				lastErr = err
+			}
+			if revision != c.want || !errors.Is(lastErr, api.CodeUnauthenticated) {
+				t.Errorf("%s: the watch ended with revision %d and the error %v, want %d and %s",
+					c.name, revision, lastErr, c.want, api.CodeUnauthenticated)
+			}
+		})
+	}
+}
+
 // A watch must return a new change within 10 seconds, even if its member has stopped without closing the connection.
 func TestWatchLeavesSilentMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
