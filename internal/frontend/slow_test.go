@@ -48,6 +48,23 @@ func TestSlowLogIsLimited(t *testing.T) {
 	})
 }
 
+// Both ends of a range are escaped and shortened, as a single key is.
+func TestSlowLogShortensRanges(t *testing.T) {
+	core, logs := observer.New(zap.DebugLevel)
+	long := strings.Repeat("x", 10_000)
+	keys := record.Span{Start: "\na" + long, End: "\nb" + long}
+	NewSlowLog(zap.New(core), time.Millisecond).Write(SlowRequest{Keys: keys, Token: &kv.Token{}})
+
+	logged := logs.All()[0].ContextMap()["range"].([]any)
+	for i, name := range []string{"start", "end"} {
+		key := logged[i].(string)
+		if !strings.HasPrefix(key, "%0A") || len(key) > 300 {
+			t.Errorf("the range's %s is logged as %.10q with %d bytes, want it escaped and at most 300 bytes",
+				name, key, len(key))
+		}
+	}
+}
+
 // A member with etcd's flags rewords Pontoon's flags in its log, but must not change keys that look like flags.
 func TestSlowLogKeepsKeysThatLookLikeFlags(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)

@@ -252,6 +252,30 @@ func TestRefusedCallDoesNotStopStreams(t *testing.T) {
 	})
 }
 
+// A connection waits for memory only until the request timeout.
+func TestConnectionStopsWaitingForMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 5 * time.Second
+		limits := frontend.Limits{Memory: fairshare.NewMemory(1 << 20), DefaultTimeout: timeout}
+		s := New(1, nil, nil, limits, Monitoring{}, zap.NewNop())
+		defer s.Close()
+		c := holder{}.connect(t, s)
+		calls := &limits.Memory.Calls
+		calls.Force("other", calls.Limit)
+		release := time.AfterFunc(2*timeout, func() { calls.Release("other", calls.Limit) }) // so the test cannot hang
+		defer release.Stop()
+		beginCall(t, c)
+
+		start := time.Now()
+		_, err := throttledReader{c, strings.NewReader("request")}.Read(make([]byte, 1))
+		took := time.Since(start)
+		if errs.LimitOf(err) != errs.LimitCallMemory || took != timeout {
+			t.Errorf("a read without memory returned %v after %v, want %v after %v",
+				err, took, calls.Name.Reached(), timeout)
+		}
+	})
+}
+
 // Streams that began before their connection was identified count for its principal afterward, and only until they end.
 func TestStreamsMoveToIdentifiedPrincipal(t *testing.T) {
 	s := New(1, nil, nil, frontend.Limits{Memory: fairshare.NewMemory(1 << 20)}, Monitoring{}, zap.NewNop())
