@@ -21,7 +21,7 @@ import (
 // member has stopped or is unreachable.
 const watchProgress = 2 * time.Second
 
-// maxListDelay is the longest pause after a member has sent only a part of the keys. The next attempt starts over.
+// maxListDelay is the longest pause after a member has sent only some of the keys. The next attempt starts over.
 const maxListDelay = 30 * time.Second
 
 // WatchOptions specify where a watch starts, and what it returns.

@@ -243,7 +243,7 @@ func TestFollowStartsDuringOutage(t *testing.T) {
 	})
 }
 
-// The pause grows while a member sends only a part of the keys, because each attempt reads all of them again.
+// The pause grows while a member sends only some of the keys, because each attempt reads all of them again.
 func TestInterruptedLists(t *testing.T) {
 	firstPage := responds(200, `{"revision":8,"items":[{"key":"a"}],"next":"a"}`)
 	for name, m := range map[string]member{

@@ -68,7 +68,7 @@ func confirmRecovery(c *cobra.Command, dir string) error {
   - Writes that reached only the other members are lost, even if they were acknowledged.
   - The other members cannot rejoin with their data.
   - The history is discarded, so earlier changes can no longer be undone.
-  - If the other members are running, but unreachable from here, there will be two clusters that both accept writes.
+  - If the other members are running but unreachable from here, there will be two clusters that both accept writes.
 Check on their own machines that they are stopped.
 If you can bring a majority back, do that instead. If several members are left, first compare their logs with --dry-run.
 `, dir)

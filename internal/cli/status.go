@@ -26,7 +26,7 @@ func statusCommand() *cobra.Command {
 each member. The first word is the verdict, which determines the exit code:
 
   0  Healthy      all members are up, and none has a problem
-  3  Impaired     the cluster works, but a member does not respond or has a problem, such as failing backups
+  3  Impaired     the cluster works, but a member is not responding or has a problem, such as failing backups
   1  Unavailable  the cluster has no working majority, or cannot be reached
 
 LAG is the number of committed log entries that a member has not applied yet, and SYNC is the duration

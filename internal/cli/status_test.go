@@ -153,12 +153,12 @@ func TestStatusWithBrokenLinks(t *testing.T) {
 		code                 int
 		want                 string // the start of the output
 	}{
-		"reaches no voter":                 {[]int{2, 3}, nil, 3, cutOff + "2 or member 3;"},
-		"reaches only the leader":          {[]int{1, 3}, nil, 3, cutOff + "1 or member 3;"},
-		"does not reach the leader":        {[]int{2}, nil, 3, cutOff + "2;"},
-		"the leader cannot commit":         {[]int{1, 3}, []int{2}, 1, stalled},
-		"a follower sees no commits":       {[]int{2, 3}, []int{1}, 1, stalled},
-		"only a learner is behind on them": {[]int{1, 3}, []int{4}, 3, cutOff},
+		"reaches no voter":               {[]int{2, 3}, nil, 3, cutOff + "2 or member 3;"},
+		"reaches only the leader":        {[]int{1, 3}, nil, 3, cutOff + "1 or member 3;"},
+		"does not reach the leader":      {[]int{2}, nil, 3, cutOff + "2;"},
+		"the leader cannot commit":       {[]int{1, 3}, []int{2}, 1, stalled},
+		"a follower sees no commits":     {[]int{2, 3}, []int{1}, 1, stalled},
+		"only a learner sees no commits": {[]int{1, 3}, []int{4}, 3, cutOff},
 	} {
 		s := healthySurvey()
 		s.stop(x.unreachable...)

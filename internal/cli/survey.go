@@ -42,7 +42,7 @@ func (s survey) name(id uint64) string {
 }
 
 // blameLinks is called if the responding member has just served a linearizable read. That proves that a majority is
-// up, so the voters that have not responded may only be cut off from that member.
+// up, so the voters that have not responded may merely be cut off from that member.
 func (s survey) blameLinks() {
 	for i, m := range s {
 		s[i].cutOff = !m.up() && m.Role == api.RoleVoter
@@ -143,7 +143,7 @@ func (s survey) outage() string {
 	return ""
 }
 
-// commitStalled reports whether writes are waiting in vain. If the leader has not responded, its followers are asked.
+// commitStalled reports whether commits have stalled. Without the leader's status, it uses the followers' statuses.
 func (s survey) commitStalled() bool {
 	if leader := s.leader(); leader.ID != 0 {
 		return leader.CommitStalled

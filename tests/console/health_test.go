@@ -37,7 +37,7 @@ func TestConsoleHealth(t *testing.T) {
 	b.waitForText("#health", "Unavailable")
 }
 
-// The verdict is true if the member in use cannot reach the others, or if a voter still reports itself as a learner.
+// The verdict is correct even if the member in use cannot reach the others, or a voter still reports being a learner.
 func TestConsoleHealthWithPartialView(t *testing.T) {
 	t.Parallel()
 	s := consoleCluster(t, 3)

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
@@ -57,11 +58,17 @@ func TestLastingSnapshotFaults(t *testing.T) {
 	if problems := fmt.Sprint(member.Status().Problems); !strings.Contains(problems, "rejected a snapshot") {
 		t.Errorf("during the pause, the member reports %s, want the rejected snapshot", problems)
 	}
-	pauses := harness.Submatches(`"retry_within":([0-9.]+)`, leader.Stderr())
-	first, _ := strconv.ParseFloat(pauses[0], 64)
-	last, _ := strconv.ParseFloat(pauses[len(pauses)-1], 64)
-	if last <= first {
-		t.Errorf("the pauses are %v s, want them to grow", pauses)
+
+	// A slow machine can only make the pauses longer.
+	starts := harness.Submatches(`"ts":"([^"]+)","msg":"sending a snapshot"`, leader.Stderr())
+	for i := 1; i < len(starts); i++ {
+		pause := parseTime(t, starts[i]).Sub(parseTime(t, starts[i-1]))
+		if least := 500 * time.Millisecond << min(i-1, 4); pause < least { // the election timeout is 600 ms
+			t.Errorf("transfer %d started %v after the previous one, want at least %v", i+1, pause, least)
+		}
+	}
+	if len(starts) < 4 {
+		t.Errorf("the log shows the start of %d transfers, want at least 4", len(starts))
 	}
 
 	s.removeFiller(2)
@@ -76,4 +83,11 @@ func bytesRead(t *testing.T, p *harness.Process) int64 {
 	read, err := strconv.ParseInt(harness.Submatches(`rchar: (\d+)`, counters)[0], 10, 64)
 	harness.Must(t, err)
 	return read
+}
+
+func parseTime(t *testing.T, text string) time.Time {
+	t.Helper()
+	parsed, err := time.Parse(time.RFC3339Nano, text)
+	harness.Must(t, err)
+	return parsed
 }

@@ -29,17 +29,17 @@ type DiskPlanner struct {
 	snapshots  snapshotBackoff
 }
 
-// snapshotBackoff keeps a member from writing one snapshot after another if they free nothing, for example because a log
-// file cannot be deleted. It counts measurements, which are lookEvery apart.
+// snapshotBackoff keeps a member from writing one snapshot after another if they free nothing, for example because a
+// log file cannot be deleted. It counts measurements, which are lookEvery apart.
 type snapshotBackoff struct {
 	oldFiles int64 // space.Disk.OldFiles when the pauses began
 	pause    int   // measurements between requests
-	left     int   // of the current pause
+	left     int   // measurements left in the current pause
 }
 
 const (
 	maxSnapshotPause = int(time.Minute / lookEvery)
-	minFilesChange   = 4 << 20 // bytes; smaller changes of the old files do not show that a snapshot would help
+	minFilesChange   = 4 << 20 // bytes; smaller changes in the old files do not show that a snapshot would help
 )
 
 // allows reports whether to request a snapshot now. due is space.Plan.WriteSnapshot. The pause doubles with each

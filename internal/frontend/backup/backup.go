@@ -82,11 +82,11 @@ type Schedule struct {
 	superseded []string
 
 	// Run also owns these.
-	writes backoff // after a backup that has failed although data was written
+	writes backoff // after a backup that has failed after writing data
 	checks backoff // after a check that has read an unusable backup
 }
 
-// backoff is the pause after a failed attempt that costs as much as the data.
+// backoff is the pause after a failed attempt that has read or written a backup.
 type backoff struct {
 	pause time.Duration
 	until time.Time

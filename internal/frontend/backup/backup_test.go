@@ -567,7 +567,7 @@ func TestPauseAfterUnusableBackup(t *testing.T) {
 		storeOf(s).catchUpErr = nil
 		run(t, s, time.Minute)
 		if got := s.Status().Latest.Name; !strings.Contains(got, "00000002") {
-			t.Errorf("a minute after the fault, the latest backup is %q, want number 2", got)
+			t.Errorf("a minute after the fault ended, the latest backup is %q, want number 2", got)
 		}
 	})
 }

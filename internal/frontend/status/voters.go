@@ -41,7 +41,7 @@ const (
 type report struct {
 	api.Status
 	at     time.Time
-	silent bool // it has not responded to the latest poll
+	silent bool // the voter has not responded to the latest poll
 }
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
@@ -205,7 +205,7 @@ func (r *Reporter) isDown(id uint64, known map[uint64]report) bool {
 	return time.Since(known[id].at) > silenceLimit && !known[r.Leader()].reaches(id)
 }
 
-// reaches reports whether the voter had a connection to another member.
+// reaches reports whether the voter had a connection to the given member.
 func (v report) reaches(id uint64) bool {
 	return slices.ContainsFunc(v.Peers, func(p api.Peer) bool { return p.ID == id && p.Active })
 }

@@ -223,7 +223,7 @@ func TestOwnLimitIsInMinority(t *testing.T) {
 	})
 }
 
-// connectedLoop is a raft loop that has connections to the members in it.
+// connectedLoop is a raft loop that is connected to the listed members.
 type connectedLoop []uint64
 
 func (connectedLoop) QueuedProposals() int { return 0 }

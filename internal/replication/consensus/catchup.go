@@ -13,7 +13,7 @@ import (
 //
 // Raft sends a follower no entries until it has that result, and it applies any result to the snapshot that it has
 // requested last. So it must get exactly one result for each transfer, and none for a transfer of an earlier term.
-// Without a result, the follower would wait forever. With a second one, raft would start another transfer beside the
+// Without a result, the follower would wait forever. With a second one, raft would start another transfer alongside the
 // one that is running.
 //
 // After a failure, raft tries again at the next heartbeat. The cause may last all night, and each attempt reads all
@@ -23,7 +23,7 @@ const (
 	// MaxSnapshotPause is the longest pause between a failed transfer and the next one.
 	MaxSnapshotPause = time.Minute
 
-	maxSnapshotDoublings = 4 // of that pause
+	maxSnapshotDoublings = 4 // how many times the pause can double
 )
 
 // SnapshotTransfer is one attempt to send a snapshot to a follower, including the pause after a failure.
@@ -95,14 +95,14 @@ func (r *Rules) pauseHasEnded(t *SnapshotTransfer) bool {
 	return r.ticks >= t.longEnds
 }
 
-// writesDependOn reports whether writes wait for a member, or would if there were any.
+// writesDependOn reports whether writes are waiting for a member, or would if there were any.
 func (r *Rules) writesDependOn(id uint64) bool {
 	voters := r.voters()
 	if !slices.Contains(voters, id) {
 		return false
 	}
 	others := slices.DeleteFunc(voters, func(v uint64) bool { return v == id || !r.tracker.alive(v) })
-	// A voter that is alive may still acknowledge nothing, for example because its disk hangs.
+	// A voter that is alive may still acknowledge nothing, for example because its disk is hung.
 	return len(others) < r.quorum() || r.status.CommitStalled
 }
 

@@ -45,7 +45,7 @@ func (n *testNode) awaitTransfer(t *testing.T, tick func()) (*SnapshotTransfer, 
 	return nil, 0
 }
 
-// failTransfers lets a transfer and its successors fail. It returns the next transfer, and the pauses in seconds.
+// failTransfers fails a transfer and its successors. It returns the next transfer, and the pauses in seconds.
 func (n *testNode) failTransfers(
 	t *testing.T, transfer *SnapshotTransfer, count int, verification time.Duration, tick func(),
 ) (_ *SnapshotTransfer, pauses []float64) {
@@ -89,12 +89,12 @@ func TestPauseDoesNotProlongOutage(t *testing.T) {
 		transfer, _ = n.failTransfers(t, transfer, 5, 0, func() { n.follow(t, 1, 2) })
 		_, pauses := n.failTransfers(t, transfer, 3, 0, func() { tick(t, n) })
 		if pauses[0] > 1.5 || !slices.Equal(pauses[1:], []float64{1, 1}) {
-			t.Errorf("%s: the pauses are %v s, want at most 1.5 to notice that, and then 1", fault, pauses)
+			t.Errorf("%s: the pauses are %v s, want at most 1.5 for the first, and then 1", fault, pauses)
 		}
 	}
 }
 
-// The result of a transfer does not end one of a later term.
+// The result of a transfer from an earlier term does not end the current transfer.
 func TestResultOfEarlierTerm(t *testing.T) {
 	for result, report := range map[string]func(*testNode, *SnapshotTransfer){
 		"success": func(n *testNode, earlier *SnapshotTransfer) { n.SnapshotSent(earlier) },

@@ -159,7 +159,7 @@ func TestPendingProposalBytesAreBounded(t *testing.T) {
 	}
 }
 
-// forward gives the member a proposal from member 2 that puts key.
+// forward gives the member a proposal from member 2 to write the given key.
 func (n *testNode) forward(key string) {
 	m := message(raftpb.MsgProp, 2, 0)
 	m.Entries = []*raftpb.Entry{{Data: testBatch(key, "v")}}

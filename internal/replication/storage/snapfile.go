@@ -130,7 +130,7 @@ func DecodeHeader(b []byte) (SnapshotHeader, error) {
 //
 // A snapshot that does not fit fills the disk for a moment, for the log and for other programs too. So for noRoomPause
 // after such a failure, WriteSnapshot fails at once unless the snapshot seems to fit. If the failed snapshot seemed to
-// fit too, for example because of a quota, it fails at once for a time that doubles with each failure. NoRoom reports
+// fit too, for example because of a quota, all calls fail for a period that doubles with each attempt. NoRoom reports
 // all these failures.
 func (s *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, err error) {
 	estimate := state.Memory() + state.History().Bytes()

@@ -201,7 +201,7 @@ func TestPipeNeedsNoReserve(t *testing.T) {
 	must(t, second(d.KeepReserve(w).Write([]byte("line"))))
 }
 
-// No snapshot deletes a file that an operator has left beside the log, so that file does not count as log.
+// No snapshot deletes a file that an operator has left beside the log, so that file does not count toward its size.
 func TestStrayFileIsNotLog(t *testing.T) {
 	s, _ := newTestDir(t, t.TempDir())
 	const stray = 8 << 20
@@ -209,6 +209,6 @@ func TestStrayFileIsNotLog(t *testing.T) {
 	files, err := s.Files()
 	must(t, err)
 	if files.Log == 0 || files.Log >= stray {
-		t.Errorf("the log has %d bytes, want only its segments", files.Log)
+		t.Errorf("the log has %d bytes, want only the size of its segments", files.Log)
 	}
 }

@@ -16,14 +16,14 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// This file sends snapshots. rafthttp has no timeout for that, and reports only whether it has succeeded.
+// This file sends snapshots. rafthttp has no timeout for a transfer, and reports only whether it succeeded.
 
 const maxRejectionBytes = 512 // of a peer's error response
 
 var (
 	errSnapshotAborted  = errors.New("the connections to the peer were closed")
 	errSnapshotReplaced = errors.New("another snapshot is being sent instead")
-	errSnapshotTimeout  = errors.New("timed out: the peer neither reads the snapshot nor responds")
+	errSnapshotTimeout  = errors.New("timed out: the peer is neither reading the snapshot nor responding")
 )
 
 // outgoingSnapshot is a snapshot file that is being sent.

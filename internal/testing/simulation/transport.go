@@ -182,7 +182,7 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(error)) {
 	w.mark("sends a snapshot", p.member)
 	transfer := transferID{to: to, term: m.GetTerm()}
 	if p.transfers[transfer] {
-		w.failf("member %d starts a second transfer of a snapshot to member %d in term %d", p.member.id, to, transfer.term)
+		w.failf("member %d started a second snapshot transfer to member %d in term %d", p.member.id, to, transfer.term)
 	}
 	p.transfers[transfer] = true
 	if w.prof.spoilSent > 0 && !w.healed && w.faults.Chance(w.prof.spoilSent) {
@@ -217,7 +217,7 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(error)) {
 	})
 }
 
-// transferID identifies a transfer of a snapshot. A leader has at most one to each member in a term.
+// transferID identifies a snapshot transfer. Within a term, a leader runs at most one per member at a time.
 type transferID struct{ to, term uint64 }
 
 var errUnreachable = errors.New("unreachable")
