@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/raft/v3"
+
 	"pontoon/api"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/space"
@@ -224,17 +226,28 @@ func (r *Reporter) checkLinks(known map[uint64]report) error {
 	if !isVoter {
 		return nil
 	}
-	lead := r.Leader()
-	leader := known[lead]
 	var broken []error
 	for _, id := range slices.Sorted(maps.Keys(known)) {
 		isCutOff := known[id].silent && !self.reaches(id) // polls also time out on a slow link
-		isRunning := id == lead || (!leader.silent && leader.reaches(id))
-		if isCutOff && isRunning {
+		if isCutOff && r.isRunning(id, known) {
 			broken = append(broken, fmt.Errorf("no connection to member %d", id))
 		}
 	}
 	return errors.Join(broken...)
+}
+
+// isRunning reports whether another voter knows that a voter is running. The leader knows best, because it expects
+// responses from all members. Followers also stay connected to a process that hangs, so they count only if this
+// member knows no leader.
+func (r *Reporter) isRunning(id uint64, known map[uint64]report) bool {
+	lead := r.Leader()
+	for witness, v := range known {
+		isTrusted := witness == lead || lead == raft.None
+		if isTrusted && !v.silent && v.reaches(id) {
+			return true
+		}
+	}
+	return id == lead
 }
 
 // roomOfVoters returns how much data and history each voter has room for.

@@ -282,3 +282,22 @@ func TestBrokenLinks(t *testing.T) {
 		})
 	}
 }
+
+// A member that is cut off from the leader knows no leader, but learns from a third voter that the leader is running.
+func TestBrokenLinkToLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}
+		r := newReporter(members, func(id uint64) *api.Status {
+			if id == 2 {
+				return nil
+			}
+			return &api.Status{Peers: []api.Peer{{ID: 2, Active: true}}}
+		})
+		r.o.Loop = connectedLoop{3}
+		r.setMembers(members, 0)
+		monitorVoters(r, time.Minute)
+		if got := fmt.Sprint(logging.Failures(r.o.Log)); !strings.Contains(got, "no connection to member 2") {
+			t.Errorf("the problems are %s, want the link to member 2", got)
+		}
+	})
+}

@@ -150,7 +150,7 @@ func (s *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, er
 	if NoRoom(err) {
 		failure = noRoomFailure{err: err, at: time.Now()}
 		if seemsToFit {
-			failure.pause = min(2*max(last.pause, time.Second), noRoomPause)
+			failure.pause = min(2*max(last.pause, time.Second), maxQuotaPause)
 		}
 	}
 	s.noRoom.Store(failure)
@@ -160,6 +160,10 @@ func (s *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, er
 // noRoomPause is the time between attempts to write a snapshot that seems not to fit. It may fit anyway, because its
 // size is an estimate, and some file systems compress their files.
 const noRoomPause = 5 * time.Minute
+
+// maxQuotaPause is the longest time between attempts to write a snapshot that seems to fit. It is short, because free
+// space does not show that the fault has ended, and writes may be waiting for a follower that needs the snapshot.
+const maxQuotaPause = 30 * time.Second
 
 // noRoomFailure is an attempt to write a snapshot that has filled the disk.
 type noRoomFailure struct {

@@ -17,7 +17,7 @@ func TestPauseAfterUnexpectedlyFullDisk(t *testing.T) {
 		header := SnapshotHeader{Index: 5, Term: 1, Members: singleMember()}
 		tmp := s.SnapshotPath(header.Index) + ".tmp"
 		var pauses []float64
-		for range 10 {
+		for range 7 {
 			must(t, os.Symlink("/dev/full", tmp))
 			start := time.Now()
 			for present(tmp) { // a failed attempt deletes it
@@ -28,11 +28,11 @@ func TestPauseAfterUnexpectedlyFullDisk(t *testing.T) {
 			}
 			pauses = append(pauses, time.Since(start).Seconds())
 		}
-		if want := []float64{1, 2, 4, 8, 16, 32, 64, 128, 256, 300}; !slices.Equal(pauses, want) {
+		if want := []float64{1, 2, 4, 8, 16, 30, 30}; !slices.Equal(pauses, want) {
 			t.Errorf("the pauses before the attempts are %v s, want %v", pauses, want)
 		}
 
-		time.Sleep(noRoomPause)
+		time.Sleep(maxQuotaPause)
 		if _, err := s.WriteSnapshot(header, kv.NewState()); err != nil {
 			t.Errorf("after the last pause, WriteSnapshot returned %v, want success", err)
 		}
