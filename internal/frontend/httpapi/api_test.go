@@ -124,6 +124,30 @@ func TestSizeLimits(t *testing.T) {
 	})
 }
 
+// A mistake in the base URL must not make a request use another key.
+func TestWrongBaseURL(t *testing.T) {
+	_, b, addr := serveReference(t)
+	for path, meant := range map[string]string{
+		"//v1/kv/app/color":     "/v1/kv/app/color",
+		"///v1/txn":             "/v1/txn",
+		"/prefix/v1/kv/a%20b":   "/v1/kv/a%20b",
+		"/prefix/v1/leases/7":   "/v1/leases/7",
+		"/a/v1/b/v1/kv/v1/kv/c": "/v1/kv/v1/kv/c",
+	} {
+		hint := "~did you mean " + meant + "? Otherwise, a key with this name is at /v1/kv" + path
+		for _, method := range []string{"GET", "PUT", "POST", "DELETE"} {
+			step := httpStep{call: method + " " + path, status: 404, code: api.CodePathNotFound, text: hint, calls: "none"}
+			step.run(t, addr, b)
+		}
+		step := httpStep{call: "PUT /v1/kv" + path, body: "x", status: 201}
+		step.run(t, addr, b)
+	}
+	for _, key := range []string{"/health/a", "/registry/a", "/v1", "app/v1/color", "app/v1/kv", "appv1/kv/a"} {
+		step := httpStep{call: "PUT /" + key, body: "x", status: 204, calls: fmt.Sprintf(`put %q="x"`, key)}
+		step.run(t, addr, b)
+	}
+}
+
 // raftexample's calls return 404 for a reserved name, with any method, and say where the key is.
 func TestReservedNames(t *testing.T) {
 	_, b, addr := serveReference(t)

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -196,12 +197,28 @@ func rawPath(r *http.Request) (string, bool) {
 // those that other programs request or that future versions may use.
 var reservedNames = []string{"v1", "livez", "readyz", "metrics", "v3", "version", "health", "ui", "debug"}
 
-// isReserved reports whether a percent-encoded key has a reserved name.
+// isReserved reports whether a percent-encoded key has a reserved name, or results from a mistake in the base URL.
 func isReserved(arg string) bool {
 	key, err := decodeKey(arg)
 	first, _, _ := strings.Cut(key, "/")
-	return err == nil && slices.Contains(reservedNames, first)
+	return err == nil && (slices.Contains(reservedNames, first) || withoutWrongBase(key) != "")
 }
+
+// withoutWrongBase returns the path that a client has meant if its base URL ends in a slash, or has a prefix that a
+// proxy has not removed. Its request would otherwise use another key than those of other clients. key is the decoded
+// short path without its first slash. The result is empty if there is no sign of such a mistake.
+func withoutWrongBase(key string) string {
+	trimmed := strings.TrimLeft(key, "/")
+	switch {
+	case strings.HasPrefix(key, "v1/"): // an unknown path of this API
+		return ""
+	case strings.HasPrefix(trimmed, "v1/"):
+		return "/" + trimmed
+	}
+	return keyOrLeasePath.FindString(key)
+}
+
+var keyOrLeasePath = regexp.MustCompile(`(?s)/v1/(?:kv|leases)/.*`)
 
 // noSuchPath returns the error for an unknown path or a reserved name.
 func (c *Call) noSuchPath(path string) error {
@@ -212,6 +229,13 @@ func (c *Call) noSuchPath(path string) error {
 	}
 
 	hint := "a key with this name is at " + kvPath(key)
+	if meant := withoutWrongBase(key); meant != "" {
+		return &errs.Error{
+			Err:    errs.PathNotFound,
+			Detail: "the base URL seems to end in a slash, or to have a path",
+			Hint:   "did you mean " + pathForHint(meant) + "? Otherwise, " + hint,
+		}
+	}
 	if strings.HasPrefix(path, "/v3/") {
 		hint = "etcd's API is on another port (--listen-etcd); " + hint
 	}
@@ -274,11 +298,23 @@ var otherRoute = route{path: "other"}
 
 // kvPath returns the path of a key, for hints.
 func kvPath(key string) string {
-	if key == "" || len(key) > 128 {
+	if key == "" || len(key) > maxHintBytes {
 		return "/v1/kv/NAME"
 	}
-	return "/v1/kv/" + strings.ReplaceAll(url.PathEscape(key), "%2F", "/")
+	return "/v1/kv/" + escapePath(key)
 }
+
+const maxHintBytes = 128 // of a key or a path in a hint
+
+// pathForHint returns a percent-encoded path for hints, or the beginning of a long one.
+func pathForHint(path string) string {
+	if len(path) > maxHintBytes {
+		return escapePath(path[:maxHintBytes]) + "…"
+	}
+	return escapePath(path)
+}
+
+func escapePath(path string) string { return strings.ReplaceAll(url.PathEscape(path), "%2F", "/") }
 
 // decodeKey decodes only percent-encoding. A `+` remains a plus sign.
 func decodeKey(raw string) (string, error) {
