@@ -347,6 +347,8 @@ func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
 		Call:      s.peerClient(),
 		CheckID:   s.members.CheckID,
 		Log:       logging.SampledUnlessDebug(s.log),
+
+		LogsConnections: s.cfg.LogsConnections,
 	})
 	s.node.connect(s.tr)
 	s.store.Connect(s.tr.Get)

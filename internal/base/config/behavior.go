@@ -17,6 +17,8 @@ type Behavior struct {
 	// the cluster only for the first start (see ApplyFirstStart). Otherwise, the flags are compared with the data at
 	// each start.
 	MembersFromDisk bool
+	// LogsConnections logs each new connection to a peer, in etcd's words.
+	LogsConnections bool
 
 	anyHost       bool // without AllowedHosts, requests may have any Host header
 	capsDataLimit bool // MaxDataBytes is reduced to what fits in memory
@@ -31,6 +33,7 @@ var etcdBehavior = Behavior{
 	V1OnEtcdPorts:   true, // etcd has no flag for a client port, and undo needs the HTTP API
 	TLSByScheme:     true, // one member may have both http and https URLs
 	MembersFromDisk: true, // --initial-cluster is often outdated
+	LogsConnections: true, // Bitnami's image waits for this line
 	anyHost:         true, // this is the default of --host-whitelist
 	capsDataLimit:   true, // --quota-backend-bytes is sized for a disk
 	nestsDataDir:    true, // scripts reset, move and restore a member through DATA/member

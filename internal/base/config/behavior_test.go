@@ -14,6 +14,7 @@ func TestBehavior(t *testing.T) {
 		V1OnEtcdPorts:   true,
 		TLSByScheme:     true,
 		MembersFromDisk: true,
+		LogsConnections: true,
 		anyHost:         true,
 		capsDataLimit:   true,
 		nestsDataDir:    true,

@@ -32,6 +32,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
@@ -174,7 +175,8 @@ func (s *Store) checkNotRemoved() error {
 		return fmt.Errorf("%w: this member may have been removed: %w; repair the disk or choose another --data-dir",
 			ErrRefused, err)
 	}
-	return fmt.Errorf("%w: %s", ErrRefused, strings.TrimSpace(string(reason)))
+	text := strings.TrimPrefix(strings.TrimSpace(string(reason)), logging.Removed+": ")
+	return fmt.Errorf("%w: %s: %s", ErrRefused, logging.Removed, text)
 }
 
 // finishInterruptedWork completes or undoes each multi-file change that a crash may have interrupted.
