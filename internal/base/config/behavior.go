@@ -19,6 +19,8 @@ type Behavior struct {
 	MembersFromDisk bool
 	// LogsConnections logs each new connection to a peer, in etcd's words.
 	LogsConnections bool
+	// RootAcceptsOwner lets a member that runs as root use a data directory of another user, with a warning.
+	RootAcceptsOwner bool
 
 	anyHost       bool // without AllowedHosts, requests may have any Host header
 	capsDataLimit bool // MaxDataBytes is reduced to what fits in memory
@@ -28,14 +30,15 @@ type Behavior struct {
 
 // etcdBehavior lists all the ways in which pontoon etcd differs from pontoon once etcd's settings have been translated.
 var etcdBehavior = Behavior{
-	OptionalTokens:  true, // operators run etcdctl auth enable, or rely on client certificates
-	PublicMetrics:   true, // existing Prometheus jobs send no token
-	V1OnEtcdPorts:   true, // etcd has no flag for a client port, and undo needs the HTTP API
-	TLSByScheme:     true, // one member may have both http and https URLs
-	MembersFromDisk: true, // --initial-cluster is often outdated
-	LogsConnections: true, // Bitnami's image waits for this line
-	anyHost:         true, // this is the default of --host-whitelist
-	capsDataLimit:   true, // --quota-backend-bytes is sized for a disk
-	nestsDataDir:    true, // scripts reset, move and restore a member through DATA/member
-	rewordsAdvice:   true, // the member does not accept Pontoon's flags
+	OptionalTokens:   true, // operators run etcdctl auth enable, or rely on client certificates
+	PublicMetrics:    true, // existing Prometheus jobs send no token
+	V1OnEtcdPorts:    true, // etcd has no flag for a client port, and undo needs the HTTP API
+	TLSByScheme:      true, // one member may have both http and https URLs
+	MembersFromDisk:  true, // --initial-cluster is often outdated
+	LogsConnections:  true, // Bitnami's image waits for this line
+	RootAcceptsOwner: true, // Kubespray and the CIS benchmark give the directory to the user etcd
+	anyHost:          true, // this is the default of --host-whitelist
+	capsDataLimit:    true, // --quota-backend-bytes is sized for a disk
+	nestsDataDir:     true, // scripts reset, move and restore a member through DATA/member
+	rewordsAdvice:    true, // the member does not accept Pontoon's flags
 }

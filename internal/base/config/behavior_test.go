@@ -9,16 +9,17 @@ import (
 func TestBehavior(t *testing.T) {
 	pontoon := Behavior{}
 	etcd := Behavior{
-		OptionalTokens:  true,
-		PublicMetrics:   true,
-		V1OnEtcdPorts:   true,
-		TLSByScheme:     true,
-		MembersFromDisk: true,
-		LogsConnections: true,
-		anyHost:         true,
-		capsDataLimit:   true,
-		nestsDataDir:    true,
-		rewordsAdvice:   true,
+		OptionalTokens:   true,
+		PublicMetrics:    true,
+		V1OnEtcdPorts:    true,
+		TLSByScheme:      true,
+		MembersFromDisk:  true,
+		LogsConnections:  true,
+		RootAcceptsOwner: true,
+		anyHost:          true,
+		capsDataLimit:    true,
+		nestsDataDir:     true,
+		rewordsAdvice:    true,
 	}
 	type protection struct{ anonymous, tokens, clientTLS, peerTLS bool }
 	const (

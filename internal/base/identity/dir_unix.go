@@ -15,7 +15,7 @@ import (
 )
 
 // CheckDataDir returns an error if another user of this machine can replace files in the data directory, or has created
-// some of them.
+// some of them. The error wraps an *OwnerError only if nothing else is wrong; see OwnerWarning.
 //
 // It accepts any directory on which a volume is mounted. In containers, these often belong to another user or are
 // writable by everyone, and the member cannot change that. It also accepts owners and permissions that the file system
@@ -39,23 +39,30 @@ func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 	if stat(info).Dev != stat(above).Dev {
 		return nil
 	}
-	if err := checkOwner(dir, info, created); err != nil {
-		return err
-	}
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return nil // storage.Open returns an error with a hint
-	}
+
+	results := []error{checkOwner(dir, info, created)}
+	entries, _ := os.ReadDir(dir) // after an error, storage.Open returns one with a hint
 	for _, e := range entries {
 		info, err := e.Info()
 		if err == nil {
 			err = checkOwner(filepath.Join(dir, e.Name()), info, created)
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
+		if !errors.Is(err, fs.ErrNotExist) {
+			results = append(results, err)
 		}
 	}
-	return nil
+
+	var otherOwner error
+	for _, err := range results {
+		_, isAboutOwner := errors.AsType[*OwnerError](err)
+		switch {
+		case err != nil && !isAboutOwner:
+			return err
+		case otherOwner == nil:
+			otherOwner = err
+		}
+	}
+	return otherOwner
 }
 
 func stat(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }

@@ -1,9 +1,11 @@
 package identity
 
 import (
+	"errors"
 	"fmt"
 	"os"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/shell"
 )
 
@@ -16,4 +18,16 @@ type OwnerError struct {
 func (e *OwnerError) Error() string {
 	return fmt.Sprintf("%s belongs to user %d, who could change the data; start this member as that user, "+
 		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), shell.Quote(e.Path))
+}
+
+// OwnerWarning returns a warning if err, a result of CheckDataDir or InspectDataDir, does not prevent the member from
+// starting. Otherwise it returns an empty string.
+func OwnerWarning(b config.Behavior, err error) string {
+	other, ok := errors.AsType[*OwnerError](err)
+	if !ok || !b.RootAcceptsOwner || os.Geteuid() != 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s belongs to user %d, but the member runs as root, so that user can change the data, and "+
+		"overwrite any file through symbolic links; to prevent this, run the member as that user",
+		other.Path, other.Owner)
 }
