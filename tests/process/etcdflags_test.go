@@ -18,6 +18,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
@@ -42,9 +43,10 @@ func TestProcessAsEtcd(t *testing.T) {
 	}
 	c := all[0].dial(t, "", "")
 	harness.Must(t, errorOf(c.Put(ctx, "key", "value")))
+	removed := all[2].id(t)
 	all[2].Kill()
 	poll.Until(t, "the removal of x", func() bool {
-		err := errorOf(c.MemberRemove(ctx, 3))
+		err := errorOf(c.MemberRemove(ctx, removed))
 		return err == nil || errors.Is(err, rpctypes.ErrMemberNotFound)
 	})
 	all[2] = newEtcdMember(t, "a")
@@ -58,17 +60,21 @@ func TestProcessAsEtcd(t *testing.T) {
 	all[2].start(t, all[2:])
 	all[2].waitReady()
 	c = all[2].dial(t, "", "")
-	if r, err := c.Get(ctx, "key"); err != nil || r.Count != 1 || r.Header.MemberId != 4 {
-		t.Fatalf("a get on the restarted member returned %v, %v; want one key from member 4", r, err)
+	if r, err := c.Get(ctx, "key"); err != nil || r.Count != 1 || r.Header.MemberId <= removed {
+		t.Fatalf("a get on the restarted member returned %v, %v; want one key from a new ID", r, err)
 	}
 	all[0].Kill()
 	all[1].Kill()
 	all[2].WaitForStatus(http.StatusServiceUnavailable, http.MethodGet, "/health", "")
 	list, err := c.MemberList(ctx, clientv3.WithSerializable())
 	harness.Must(t, err)
-	for i, want := range []*etcdMember{all[1], all[0], all[2]} {
-		if got := list.Members[i]; got.Name != want.name || !slices.Equal(got.ClientURLs, []string{want.url}) {
-			t.Errorf("%v, want %s at %s", got, want.name, want.url)
+	urls := map[string][]string{}
+	for _, m := range list.Members {
+		urls[m.Name] = m.ClientURLs
+	}
+	for _, want := range all {
+		if !slices.Equal(urls[want.name], []string{want.url}) {
+			t.Errorf("%v, want %s at %s", list.Members, want.name, want.url)
 		}
 	}
 	if got := all[2].Metric("etcd_server_proposals_committed_total"); got == 0 {
@@ -135,6 +141,62 @@ func TestProcessEtcdSettings(t *testing.T) {
 	}
 }
 
+// All members move at once. Their new URLs give other IDs than those in the data, so the names must identify them.
+func TestProcessMovedAsEtcd(t *testing.T) {
+	t.Parallel()
+	all := []*etcdMember{newEtcdMember(t, "a"), newEtcdMember(t, "b"), newEtcdMember(t, "c")}
+	var ids []string
+	for _, moved := range []string{"PONTOON_MOVED=false", "PONTOON_MOVED=true"} {
+		for _, m := range all {
+			m.peer = "http://" + pontoontest.FreeAddress(t)
+		}
+		for _, m := range all {
+			m.start(t, all, moved)
+		}
+		for _, m := range all {
+			m.waitReady()
+			m.WaitForLog(logging.Connected)
+		}
+		ids = append(ids, fmt.Sprint(all[0].id(t), all[1].id(t), all[2].id(t)))
+		for _, m := range all {
+			m.Kill()
+		}
+	}
+	if ids[1] != ids[0] {
+		t.Errorf("after the move, the IDs are %s, want %s", ids[1], ids[0])
+	}
+}
+
+// A removed member logs the words that launchers wait for, when it learns of its removal and at each later start.
+func TestProcessRemovedAsEtcd(t *testing.T) {
+	t.Parallel()
+	all := []*etcdMember{newEtcdMember(t, "a"), newEtcdMember(t, "b"), newEtcdMember(t, "c")}
+	for _, m := range all {
+		m.start(t, all, "ETCD_LOG_LEVEL=debug")
+	}
+	for _, m := range all {
+		m.waitReady()
+	}
+	removed := all[2]
+	id := removed.id(t)
+	removed.Kill()
+	c := all[0].dial(t, "", "")
+	poll.Until(t, "the removal", func() bool {
+		err := errorOf(c.MemberRemove(t.Context(), id))
+		return err == nil || errors.Is(err, rpctypes.ErrMemberNotFound)
+	})
+	for range 2 {
+		removed.start(t, all)
+		removed.Wait()
+		removed.WantLog(logging.Removed)
+	}
+	for _, m := range all[:2] {
+		if m.Logged(logging.Removed) {
+			t.Errorf("member %s has logged %q, want that only from the removed member", m.name, logging.Removed)
+		}
+	}
+}
+
 // etcdMember is a member that is started with etcd's flags.
 type etcdMember struct {
 	*harness.Process
@@ -160,6 +222,12 @@ func (m *etcdMember) start(t *testing.T, cluster []*etcdMember, env ...string) {
 func (m *etcdMember) waitReady() {
 	m.WaitReady()
 	m.WaitForLog("ready to serve client requests")
+}
+
+func (m *etcdMember) id(t *testing.T) uint64 {
+	status, err := m.dial(t, "", "").Status(t.Context(), m.url)
+	harness.Must(t, err)
+	return status.Header.MemberId
 }
 
 func (m *etcdMember) dial(t *testing.T, user, password string) *clientv3.Client {

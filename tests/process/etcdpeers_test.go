@@ -58,7 +58,8 @@ func TestProcessEnablePeerTLSAsEtcd(t *testing.T) {
 	}
 	update := func(i int) {
 		c := all[i].dial(t, "", "")
-		poll.Until(t, "the update", func() bool { return errorOf(c.MemberUpdate(ctx, uint64(i+1), secure[i:i+1])) == nil })
+		id := all[i].id(t)
+		poll.Until(t, "the update", func() bool { return errorOf(c.MemberUpdate(ctx, id, secure[i:i+1])) == nil })
 	}
 
 	env := peerCertificate(t)
@@ -84,7 +85,8 @@ func TestProcessEnablePeerTLSAsEtcd(t *testing.T) {
 	}
 	list, err := all[0].dial(t, "", "").MemberList(ctx)
 	harness.Must(t, err)
-	for i, m := range list.Members {
+	for _, m := range list.Members {
+		i := slices.IndexFunc(all, func(e *etcdMember) bool { return e.name == m.Name })
 		if !slices.Equal(m.PeerURLs, secure[i:i+1]) {
 			t.Errorf("%v, want %s", m, secure[i])
 		}

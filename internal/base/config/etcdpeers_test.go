@@ -34,7 +34,7 @@ func TestFirstStartRefusals(t *testing.T) {
 
 func TestMovedAppliesFirstStart(t *testing.T) {
 	c, err := Parse([]string{"etcd", "--initial-cluster=a=https://a:1,default=http://b:1"}, []string{"PONTOON_MOVED=true"})
-	const want = "2 [{1 https://a:1} {2 http://b:1}]"
+	want := fmt.Sprintf("%d [{%[1]d http://b:1} {%d https://a:1}]", c.ID, c.ID+1)
 	if got := fmt.Sprint(c.ID, c.Cluster); err != nil || got != want {
 		t.Errorf("the ID and the cluster are %q with error %v, want %q", got, err, want)
 	}
@@ -63,6 +63,33 @@ func TestEtcdPeerPorts(t *testing.T) {
 	for url, want := range map[string]bool{"http://a:1": true, "https://a:2": true, "https://a:1": false, "https://b:2": false} {
 		if got := c.ServesPeerURL(url); got != want {
 			t.Errorf("serves %s: %v", url, got)
+		}
+	}
+}
+
+// The IDs of a new cluster are long, and depend only on the token and the peer URLs.
+func TestInitialIDs(t *testing.T) {
+	ids := func(args string) string {
+		c, err := parseAsEtcd(args)
+		if err != nil {
+			t.Fatalf("%s: %v", args, err)
+		}
+		for _, p := range c.Cluster {
+			if p.ID < 1<<48 || p.ID >= 1<<53 {
+				t.Errorf("%s: the ID of %s is %d, want one between 2^48 and 2^53", args, p.URL, p.ID)
+			}
+		}
+		return fmt.Sprint(c.Cluster[0].ID, c.Cluster[0].URL)
+	}
+	const listed = "--initial-cluster=default=http://a:1,x=http://b:1"
+	for args, wantSame := range map[string]bool{
+		"--initial-cluster=default=http://b:1,x=http://a:1": true,
+		"--initial-cluster=a=http://b:1,default=http://a:1": true,
+		"--initial-cluster=default=http://a:1,x=http://c:1": false,
+		listed + " --initial-cluster-token=other":           false,
+	} {
+		if same := ids(args) == ids(listed); same != wantSame {
+			t.Errorf("%s gives the same IDs as %s: %v, want %v", args, listed, same, wantSame)
 		}
 	}
 }
