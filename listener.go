@@ -132,15 +132,26 @@ func (s *server) listenPeers() error {
 
 // listenPeer opens one peer port, without TLS.
 func listenPeer(e config.Endpoint, maxConns int) (net.Listener, error) {
-	l, err := transport.Listen(e.Addr)
+	l, err := openPeerEndpoint(e)
 	if err != nil {
-		return nil, conns.ListenError(err, e.Addr, e.Flag)
+		return nil, err
 	}
 	bounded := conns.NewBoundedListener(l, maxConns)
 	bounded.Wrap = func(c net.Conn, release func()) net.Conn {
 		return transport.Conn(&conns.SlotConn{Conn: c, Release: release})
 	}
 	return bounded, nil
+}
+
+func openPeerEndpoint(e config.Endpoint) (net.Listener, error) {
+	if e.Socket {
+		return conns.ListenSocket(e)
+	}
+	l, err := transport.Listen(e.Addr)
+	if err != nil {
+		return nil, conns.ListenError(err, e.Addr, e.Flag)
+	}
+	return l, nil
 }
 
 // closePeerConns closes the connections to the peer ports that use TLS.
@@ -416,7 +427,7 @@ func (s *server) servePorts() {
 // logStarted logs one line that shows where this member is, and what to try next.
 func (s *server) logStarted() {
 	clients := s.cfg.ListenEtcd
-	try := "etcdctl put my-key hello --endpoints " + cmp.Or(s.self.EtcdURLs...)
+	try := "etcdctl put my-key hello --endpoints " + cmp.Or(cmp.Or(s.self.EtcdURLs...), clients)
 	if here := s.self.ClientURL; here != "" {
 		clients = trimAddr(s.clientListener)
 		try = "curl -X PUT -d hello " + here + "/my-key"

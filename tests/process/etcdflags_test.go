@@ -197,6 +197,24 @@ func TestProcessRemovedAsEtcd(t *testing.T) {
 	}
 }
 
+// Test frameworks start a member on Unix sockets, and advertise URLs that no client can use.
+func TestProcessOnSockets(t *testing.T) {
+	t.Parallel()
+	m := &etcdMember{dir: t.TempDir()}
+	m.url = "unix://" + filepath.Join(m.dir, "c:0")
+	for range 2 { // the second start finds the sockets of a killed process
+		m.Process = harness.Launch(t, m.dir, []string{"PONTOON_DISK_RESERVE=0", "PONTOON_AUDIT_LOG=audit"}, "etcd",
+			"--listen-client-urls", "unix://c:0", "--listen-peer-urls", "unix://peer:0",
+			"--advertise-client-urls", "unix://c:0,http://127.0.0.111:0")
+		m.WaitForLog(logging.Ready)
+		harness.Must(t, errorOf(m.dial(t, "", "").Put(t.Context(), "key", "value")))
+		m.Kill()
+	}
+	if audit := harness.ReadFile(t, filepath.Join(m.dir, "audit")); !strings.Contains(audit, `"unix:c:0"`) {
+		t.Errorf("the audit log is %s, want the socket as the client's address", audit)
+	}
+}
+
 // etcdMember is a member that is started with etcd's flags.
 type etcdMember struct {
 	*harness.Process

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,25 +17,32 @@ import (
 
 // Endpoint is an address at which a member listens.
 type Endpoint struct {
-	Addr string // host:port
-	Flag string // the flag that determined the address, for error messages
-	TLS  bool
+	Addr   string // host:port, or the path of a socket
+	Flag   string // the flag that determined the address, for error messages
+	TLS    bool
+	Socket bool // it is a Unix socket, which only etcd's settings can ask for
 }
 
+// isLocal reports whether only this machine can reach e.
+func (e Endpoint) isLocal() bool { return e.Socket || IsLoopback(e.Addr) }
+
 // HTTPPort returns the port of the HTTP API. Its address is empty if the API is disabled.
-func (c *Config) HTTPPort() Endpoint { return Endpoint{c.ListenClient, c.ClientFlag, c.Secure()} }
+func (c *Config) HTTPPort() Endpoint {
+	return Endpoint{Addr: c.ListenClient, Flag: c.ClientFlag, TLS: c.Secure()}
+}
 
 // PeerPorts returns the peer ports. There is only one unless TLSByScheme is set.
 func (c *Config) PeerPorts() []Endpoint {
 	if !c.TLSByScheme {
-		return []Endpoint{{c.ListenPeer, c.PeerFlag, c.PeerTLS()}}
+		return []Endpoint{{Addr: c.ListenPeer, Flag: c.PeerFlag, TLS: c.PeerTLS()}}
 	}
 	return c.endpoints(c.ListenPeer, c.PeerFlag, "--listen-peer-urls", c.PeerTLS())
 }
 
-// ListensWithSchemeOf reports whether one of the peer ports accepts the scheme of url.
+// ListensWithSchemeOf reports whether one of the peer ports accepts the scheme of url. Members never connect to
+// a Unix socket.
 func (c *Config) ListensWithSchemeOf(url string) bool {
-	return slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool { return e.TLS == isHTTPS(url) })
+	return slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool { return !e.Socket && e.TLS == isHTTPS(url) })
 }
 
 // ServesPeerURL reports whether this member can get a new peer URL without a restart.
@@ -44,7 +52,8 @@ func (c *Config) ServesPeerURL(url string) bool {
 	}
 	return url == c.PeerURL() || slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool {
 		_, port, _ := net.SplitHostPort(e.Addr) // checkPorts reports the error
-		return e.TLS == isHTTPS(url) && net.JoinHostPort(c.reachableHost(e), port) == membership.Address(url)
+		sameAddress := !e.Socket && net.JoinHostPort(c.reachableHost(e), port) == membership.Address(url)
+		return sameAddress && e.TLS == isHTTPS(url)
 	})
 }
 
@@ -71,12 +80,11 @@ func (c *Config) ClientPorts() int {
 // endpoints splits a list of addresses. With TLSByScheme, they are URLs, and each has its own scheme.
 func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {
 	for _, addr := range splitList(list) {
-		if scheme, hostPort, isURL := strings.Cut(addr, "://"); c.TLSByScheme && isURL {
-			addr = hostPort
-			flag = etcdFlag
-			secure = scheme == "https"
+		e := Endpoint{Addr: addr, Flag: flag, TLS: secure}
+		if _, rest, isURL := strings.Cut(addr, "://"); c.TLSByScheme && isURL {
+			e = Endpoint{Addr: rest, Flag: etcdFlag, TLS: isHTTPS(addr), Socket: isSocket(addr)}
 		}
-		all = append(all, Endpoint{addr, flag, secure})
+		all = append(all, e)
 	}
 	return all
 }
@@ -152,7 +160,7 @@ func (c *Config) checkOverlaps() (err error) {
 	all := slices.Concat(c.PeerPorts(), c.EtcdPorts(), c.HealthPorts(), []Endpoint{c.HTTPPort(), c.debugPort()})
 	for i, a := range all {
 		for _, b := range all[i+1:] {
-			if !overlap(a.Addr, b.Addr) {
+			if !a.overlaps(b) {
 				continue
 			}
 			reason := "the addresses overlap"
@@ -164,6 +172,14 @@ func (c *Config) checkOverlaps() (err error) {
 		}
 	}
 	return err
+}
+
+// overlaps reports whether e and other cannot both be opened.
+func (e Endpoint) overlaps(other Endpoint) bool {
+	if e.Socket || other.Socket {
+		return e.Socket && other.Socket && filepath.Clean(e.Addr) == filepath.Clean(other.Addr)
+	}
+	return overlap(e.Addr, other.Addr)
 }
 
 // overlap reports whether two listen addresses cover the same port on the same IP address.
@@ -190,9 +206,9 @@ func splitListenAddr(addr string) (host, port string) {
 	return ip.Unmap().String(), port
 }
 
-// checkSyntax returns an error unless the address is host:port, or empty because the port is disabled.
+// checkSyntax returns an error unless the address is host:port, a socket, or empty because the port is disabled.
 func (e Endpoint) checkSyntax() error {
-	if e.Addr == "" {
+	if e.Addr == "" || e.Socket {
 		return nil
 	}
 	if _, _, err := net.SplitHostPort(e.Addr); err != nil {
@@ -218,7 +234,7 @@ func (c *Config) checkAdvertised() error {
 	}
 	for _, e := range c.EtcdPorts() {
 		host := c.etcdHost(e)
-		if len(c.AdvertiseEtcd) == 0 && !IsLoopback(e.Addr) && isLoopbackHost(host) {
+		if len(c.AdvertiseEtcd) == 0 && !e.isLocal() && isLoopbackHost(host) {
 			c.Warnings = append(c.Warnings, "etcd's member list sends clients to "+host+
 				", which other machines cannot reach; set --advertise-etcd")
 		}
@@ -241,10 +257,10 @@ func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membersh
 	}
 
 	ports := c.EtcdPorts()
-	hasExposed := slices.ContainsFunc(ports, func(e Endpoint) bool { return !IsLoopback(e.Addr) })
+	hasExposed := slices.ContainsFunc(ports, func(e Endpoint) bool { return !e.isLocal() })
 	for i, e := range ports {
-		isBestAddress := !hasExposed || !IsLoopback(e.Addr) // a loopback address is only a last resort
-		if len(c.AdvertiseEtcd) == 0 && isBestAddress {
+		isBestAddress := !hasExposed || !e.isLocal() // a loopback address is only a last resort
+		if len(c.AdvertiseEtcd) == 0 && isBestAddress && !e.Socket {
 			m.EtcdURLs = append(m.EtcdURLs, e.url(c.etcdHost(e), etcd[i]))
 		}
 	}

@@ -161,7 +161,7 @@ func (c *Config) checkCredentials() error {
 
 // checkExposed returns an error if other machines can reach e without credentials.
 func (c *Config) checkExposed(e Endpoint) error {
-	if e.Addr == "" || IsLoopback(e.Addr) {
+	if e.Addr == "" || e.isLocal() {
 		return nil
 	}
 	if c.Secure() || c.AllowsAnonymous() {
@@ -177,7 +177,7 @@ func (c *Config) checkExposed(e Endpoint) error {
 func (c *Config) PeerPortExposed() bool {
 	return slices.ContainsFunc(c.PeerPorts(), func(e Endpoint) bool {
 		acceptsPlaintext := !e.TLS || c.Insecure
-		return acceptsPlaintext && !IsLoopback(e.Addr)
+		return acceptsPlaintext && !e.isLocal()
 	})
 }
 

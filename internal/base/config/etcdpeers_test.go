@@ -12,11 +12,13 @@ const peerFiles = " --peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=
 func TestFirstStartRefusals(t *testing.T) {
 	const onlyHTTPS = " --listen-peer-urls=https://a:1" + peerFiles
 	for args, want := range map[string]string{
-		"--discovery=https://a/b":                                       "list the members in --initial-cluster",
-		"--discovery-srv=a":                                             "cannot honor --discovery-srv",
-		"--discovery-endpoints=a:1 --discovery-token=t":                 "cannot honor --discovery-endpoints",
-		"--initial-cluster-state=old":                                   "must be new or existing",
-		"--initial-advertise-peer-urls=a":                               "is not http://host:port",
+		"--discovery=https://a/b":                       "list the members in --initial-cluster",
+		"--discovery-srv=a":                             "cannot honor --discovery-srv",
+		"--discovery-endpoints=a:1 --discovery-token=t": "cannot honor --discovery-endpoints",
+		"--initial-cluster-state=old":                   "must be new or existing",
+		"--initial-advertise-peer-urls=a":               "is not http://host:port",
+		"--initial-advertise-peer-urls=unix://a:1":      "only over TCP",
+		"--initial-cluster=default=http://a:1,b=http://b:1 --listen-peer-urls=unix://a:1": "must have an http URL",
 		"--initial-cluster=default":                                     "is not NAME=URL",
 		"--initial-cluster=a=http://a:1":                                "does not contain this member",
 		"--initial-cluster=default=http://a:1,b=https://A:1":            "default and b both have the address a:1",
@@ -90,6 +92,16 @@ func TestInitialIDs(t *testing.T) {
 	} {
 		if same := ids(args) == ids(listed); same != wantSame {
 			t.Errorf("%s gives the same IDs as %s: %v, want %v", args, listed, same, wantSame)
+		}
+	}
+}
+
+func TestOwnFlagsAcceptNoSockets(t *testing.T) {
+	for _, flag := range []string{"--listen-client", "--listen-peer", "--listen-etcd", "--listen-health"} {
+		for _, addr := range []string{"/run/socket", "unix:///run/socket"} {
+			if c, err := Parse([]string{flag, addr}, nil); err == nil {
+				t.Errorf("%s %s was accepted, with the etcd ports %v; want an error", flag, addr, c.EtcdPorts())
+			}
 		}
 	}
 }

@@ -1,7 +1,7 @@
 // Package conns opens the ports for clients, and limits what a connection can cost: the number of connections, the
 // memory for headers, and the time that a slow client can take. Both APIs use it.
 //
-//	listener.go  opens a port, and limits the number of its connections
+//	listener.go  opens a port, and limits the number of its connections; socket.go opens Unix sockets
 //	conn.go      a connection, and the timeouts for its writes
 //	server.go    the HTTP servers, and their graceful shutdown
 //	pause.go     pauses connections that immediately retry refused requests
@@ -116,7 +116,7 @@ func ListenAll(
 	ports []config.Endpoint, maxConns int, settings *tls.Config, plain bool, refusals *metrics.Refusals, log *zap.Logger,
 ) (all []net.Listener, _ error) {
 	for _, e := range ports {
-		l, err := Listen(e.Addr, e.Flag, maxConns)
+		l, err := listenAt(e, maxConns)
 		if err != nil {
 			for _, l := range all {
 				_ = l.Close() // nothing was served on it
@@ -145,9 +145,25 @@ func Listen(addr, flag string, maxConns int) (net.Listener, error) {
 	if err != nil {
 		return nil, ListenError(err, addr, flag)
 	}
+	return limitClients(l, maxConns), nil
+}
+
+// listenAt is like Listen, but also opens Unix sockets.
+func listenAt(e config.Endpoint, maxConns int) (net.Listener, error) {
+	if !e.Socket {
+		return Listen(e.Addr, e.Flag, maxConns)
+	}
+	l, err := ListenSocket(e)
+	if err != nil {
+		return nil, err
+	}
+	return limitClients(l, maxConns), nil
+}
+
+func limitClients(l net.Listener, maxConns int) *BoundedListener {
 	b := NewBoundedListener(l, min(maxConns, math.MaxInt32)+HealthSlots)
 	b.Full = b.open.closeIdle
-	return b, nil
+	return b
 }
 
 // ListenError returns why a port could not be opened, and what to do about it. flag names the flag that determined
