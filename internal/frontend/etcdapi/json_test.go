@@ -219,3 +219,16 @@ func TestEmptyStoreHasSizeAndHash(t *testing.T) {
 		}
 	}
 }
+
+// Some clients send their token with the prefix that etcd's gateway removes.
+func TestMetadataPrefix(t *testing.T) {
+	n := serve(t)
+	token := n.token(t, "admin", kv.AllRights)
+	for _, header := range []string{"Grpc-Metadata-Token", "Grpc-Metadata-Authorization"} {
+		for value, want := range map[string]int{token: http.StatusOK, "x" + token: http.StatusUnauthorized} {
+			if got, text := n.post(t, "/v3/kv/range", `{"key":"aw=="}`, header, value); got != want {
+				t.Errorf("with %s, the status is %d, want %d: %s", header, got, want, text)
+			}
+		}
+	}
+}

@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"context"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -23,13 +24,19 @@ type Monitoring struct {
 	Public   bool                  // /metrics requires no token, as in etcd
 }
 
-// registerVersion exports the version of etcd whose API the server implements.
-func registerVersion(reg prometheus.Registerer) {
-	promauto.With(reg).NewGauge(prometheus.GaugeOpts{
-		Name:        "etcd_server_version",
-		Help:        "Always 1. The label gives the version of etcd whose API this member implements.",
-		ConstLabels: prometheus.Labels{"server_version": version.Version},
-	}).Set(1)
+// registerConstants exports the member's ID and the version of etcd whose API it implements. Dashboards and alerts find
+// clusters and members through these metrics.
+func registerConstants(reg prometheus.Registerer, id uint64) {
+	export := func(label, value, meaning string) {
+		promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+			Name:        "etcd_" + label,
+			Help:        "Always 1. The label gives " + meaning + ".",
+			ConstLabels: prometheus.Labels{label: value},
+		}).Set(1)
+	}
+	export("server_version", version.Version, "the version of etcd whose API this member implements")
+	export("cluster_version", version.Cluster(version.Version), "etcd's version without its patch number")
+	export("server_id", strconv.FormatUint(id, 16), "the member's ID in hexadecimal")
 }
 
 // callMetrics count gRPC and JSON calls. They have the names and labels that etcd's alerts use.
