@@ -37,6 +37,9 @@ func (r Reserve) DiskFor(state int64) int64 {
 	return r.Resume() + emptyLog + Segment + 2*state + state/2
 }
 
+// MinVolume returns the size of the smallest file system on which an empty store can be updated indefinitely.
+func (r Reserve) MinVolume() int64 { return r.DiskFor(MinHistory) }
+
 // Needs is the free disk space that a member needs in order to start with imported data.
 type Needs struct {
 	Now   int64 // to write the first snapshot and the log, and then to accept writes

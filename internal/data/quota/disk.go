@@ -2,9 +2,13 @@ package quota
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/replica"
 )
@@ -24,6 +28,7 @@ type DiskPlanner struct {
 	Files           func() (space.Files, error)
 	Backups         Backups // nil if they are turned off
 	RequestSnapshot func()  // must not wait
+	Log             *zap.Logger
 
 	capacities []int64 // the latest results of space.Disk.Capacity, oldest first
 	snapshots  snapshotBackoff
@@ -71,6 +76,8 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 		return 0, err
 	}
 
+	volumeTask.Report(p.Log, checkVolume(disk))
+
 	plan := disk.Plan()
 	// Dropping history cannot be undone, so it needs several measurements.
 	if plan.Limits.Disk > 0 && len(p.capacities) < capacitySamples/2 {
@@ -88,6 +95,23 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 		disk.Files, err = p.Files()
 	}
 	return disk.Free, err
+}
+
+var volumeTask = logging.Task{
+	Name:    "volume size",
+	Message: "the volume is too small for the disk reserve and the log, so writes fail now or later",
+	Hint:    "enlarge the volume, or lower --disk-reserve",
+}
+
+// checkVolume returns an error if no amount of freed space would keep the member writing. Some network file systems
+// report no size.
+func checkVolume(disk space.Disk) error {
+	least := disk.Reserve.MinVolume()
+	if disk.Reserve == 0 || disk.Size == 0 || disk.Size >= least {
+		return nil
+	}
+	return fmt.Errorf("it has %d MiB, but needs at least %d MiB with a reserve of %d MiB",
+		disk.Size>>20, least>>20+1, disk.Reserve>>20)
 }
 
 func (p *DiskPlanner) measure(ctx context.Context) (disk space.Disk, err error) {

@@ -1,9 +1,14 @@
 package quota
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
@@ -18,6 +23,7 @@ func TestSnapshotsThatFreeNothing(t *testing.T) {
 		Data:            &replica.Replica{State: kv.NewState()},
 		Files:           func() (space.Files, error) { return files, nil },
 		RequestSnapshot: func() { requests++ },
+		Log:             zap.NewNop(),
 	}
 	requestsIn := func(d time.Duration) int {
 		requests = 0
@@ -35,5 +41,34 @@ func TestSnapshotsThatFreeNothing(t *testing.T) {
 	files.Log += space.Segment
 	if got := requestsIn(lookEvery); got != 1 {
 		t.Errorf("%d snapshots were requested when the log grew, want 1", got)
+	}
+}
+
+// A volume that is too small for the reserve is reported with its minimum size, until it has that size.
+func TestVolumeTooSmallForReserve(t *testing.T) {
+	log := logging.TrackFailures(zap.NewNop())
+	for _, x := range []struct {
+		sizeMiB, reserveMiB int64
+		want                string
+	}{
+		{256, 256, "it has 256 MiB, but needs at least 466 MiB"},
+		{400, 256, "lower --disk-reserve"},
+		{466, 256, "[]"},
+		{400, 128, "[]"},
+		{150, 0, "[]"},
+		{0, 256, "[]"}, // the size is unknown
+	} {
+		planner := DiskPlanner{
+			Monitor: &Monitor{DiskReserve: x.reserveMiB << 20},
+			Data:    &replica.Replica{State: kv.NewState()},
+			Files:   func() (space.Files, error) { return space.Files{Size: x.sizeMiB << 20}, nil },
+			Log:     log,
+		}
+		if _, err := planner.MakeRoom(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(logging.Failures(log)); !strings.Contains(got, x.want) {
+			t.Errorf("with %d MiB and a reserve of %d MiB, the problems are %s, want %q", x.sizeMiB, x.reserveMiB, got, x.want)
+		}
 	}
 }

@@ -126,7 +126,10 @@ func (r *Reporter) problems() (out []string) {
 			out = append(out, c.Problem())
 		}
 	}
-	return append(out, logging.Failures(r.o.Log)...)
+	for _, failure := range logging.Failures(r.o.Log) {
+		out = append(out, r.o.Config.Reword(failure)) // as in the log
+	}
+	return out
 }
 
 // Live returns the checks that a restart of this process could fix.
