@@ -41,7 +41,7 @@ func TestProcessDiskLow(t *testing.T) {
 	s := harness.StartCluster(t, 1)
 	s.Procs[1].Put("my-key", "hello")
 	s.Procs[1].Stop()
-	s.Spawn(1, "--disk-reserve", "1000000GiB", "--backup-dir", "off") // failing backups would be a second problem
+	s.Spawn(1, "--disk-reserve", "1000000GiB", "--backup-dir", "off") // failing backups would be another problem
 	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/my-key", "")
 	s.Procs[1].Want(http.StatusInsufficientStorage, http.MethodPut, "/my-key", "more")
 	s.Procs[1].Get("my-key", "hello")
@@ -51,8 +51,8 @@ func TestProcessDiskLow(t *testing.T) {
 	}
 	isSlow := func(problem string) bool { return strings.HasPrefix(problem, "the disk is slow") } // true on a busy machine
 	problems := slices.DeleteFunc(s.Procs[1].Status().Problems, isSlow)
-	if len(problems) != 1 || !strings.Contains(problems[0], "free some space") {
-		t.Errorf("/v1/status has the problems %q", problems)
+	if len(problems) != 2 || !strings.Contains(problems[0], "free some space") || !strings.Contains(problems[1], "lower --disk-reserve") {
+		t.Errorf("/v1/status has the problems %q, want a full disk and a volume that is too small", problems)
 	}
 	s.Procs[1].Stop()
 }

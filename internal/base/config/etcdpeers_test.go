@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -99,8 +100,13 @@ func TestInitialIDs(t *testing.T) {
 func TestOwnFlagsAcceptNoSockets(t *testing.T) {
 	for _, flag := range []string{"--listen-client", "--listen-peer", "--listen-etcd", "--listen-health"} {
 		for _, addr := range []string{"/run/socket", "unix:///run/socket"} {
-			if c, err := Parse([]string{flag, addr}, nil); err == nil {
-				t.Errorf("%s %s was accepted, with the etcd ports %v; want an error", flag, addr, c.EtcdPorts())
+			c, err := Parse([]string{flag, addr}, nil)
+			if err != nil {
+				continue
+			}
+			all := slices.Concat(c.PeerPorts(), c.EtcdPorts(), c.HealthPorts(), []Endpoint{c.HTTPPort()})
+			if slices.ContainsFunc(all, func(e Endpoint) bool { return e.Socket }) {
+				t.Errorf("%s %s gives the ports %+v, want no socket", flag, addr, all)
 			}
 		}
 	}

@@ -21,6 +21,7 @@ func TestLogForLaunchers(t *testing.T) {
 	foreign, confused := newEnd(t, 2), newEnd(t, 3)
 	foreign.ClusterID = 9
 	gone := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("X-Server-Version", version)
 		w.WriteHeader(http.StatusGone)
 	}))
 	t.Cleanup(gone.Close)
