@@ -51,7 +51,8 @@ func TestProcessDiskLow(t *testing.T) {
 	}
 	isSlow := func(problem string) bool { return strings.HasPrefix(problem, "the disk is slow") } // true on a busy machine
 	problems := slices.DeleteFunc(s.Procs[1].Status().Problems, isSlow)
-	if len(problems) != 2 || !strings.Contains(problems[0], "free some space") || !strings.Contains(problems[1], "lower --disk-reserve") {
+	advice := strings.Join(problems, "; ")
+	if len(problems) != 2 || !strings.Contains(advice, "free some space") || !strings.Contains(advice, "lower --disk-reserve") {
 		t.Errorf("/v1/status has the problems %q, want a full disk and a volume that is too small", problems)
 	}
 	s.Procs[1].Stop()

@@ -61,7 +61,7 @@ func TestProcessAsEtcd(t *testing.T) {
 	all[2].waitReady()
 	c = all[2].dial(t, "", "")
 	if r, err := c.Get(ctx, "key"); err != nil || r.Count != 1 || r.Header.MemberId <= removed {
-		t.Fatalf("a get on the restarted member returned %v, %v; want one key from a new ID", r, err)
+		t.Fatalf("a get on the restarted member returned %v, %v; want one key from a member with a new ID", r, err)
 	}
 	all[0].Kill()
 	all[1].Kill()
@@ -141,7 +141,7 @@ func TestProcessEtcdSettings(t *testing.T) {
 	}
 }
 
-// All members move at once. Their new URLs give other IDs than those in the data, so the names must identify them.
+// All members move at once. The new URLs yield different IDs from the stored ones, so names must identify the members.
 func TestProcessMovedAsEtcd(t *testing.T) {
 	t.Parallel()
 	all := []*etcdMember{newEtcdMember(t, "a"), newEtcdMember(t, "b"), newEtcdMember(t, "c")}

@@ -20,7 +20,7 @@ type Endpoint struct {
 	Addr   string // host:port, or the path of a socket
 	Flag   string // the flag that determined the address, for error messages
 	TLS    bool
-	Socket bool // it is a Unix socket, which only etcd's settings can ask for
+	Socket bool // Addr is a Unix socket, which only etcd's settings can specify
 }
 
 // isLocal reports whether only this machine can reach e.

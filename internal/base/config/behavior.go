@@ -19,7 +19,7 @@ type Behavior struct {
 	MembersFromDisk bool
 	// LogsConnections logs each new connection to a peer, in etcd's words.
 	LogsConnections bool
-	// RootAcceptsOwner lets a member that runs as root use a data directory of another user, with a warning.
+	// RootAcceptsOwner lets a member that runs as root use another user's data directory, with a warning.
 	RootAcceptsOwner bool
 
 	anyHost       bool // without AllowedHosts, requests may have any Host header

@@ -99,11 +99,11 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 
 var volumeTask = logging.Task{
 	Name:    "volume size",
-	Message: "the volume is too small for the disk reserve and the log, so writes fail now or later",
+	Message: "the volume is too small for the disk reserve and the log, so writes are failing or will fail",
 	Hint:    "enlarge the volume, or lower --disk-reserve",
 }
 
-// checkVolume returns an error if no amount of freed space would keep the member writing. Some network file systems
+// checkVolume returns an error if the volume is too small, however much space is freed. Some network file systems
 // report no size.
 func checkVolume(disk space.Disk) error {
 	least := disk.Reserve.MinVolume()

@@ -82,7 +82,7 @@ type Schedule struct {
 	superseded []string
 
 	// Run also owns these.
-	writes backoff // after a backup that has failed after writing data
+	writes backoff // after a backup that wrote data and then failed
 	checks backoff // after a check that has read an unusable backup
 }
 

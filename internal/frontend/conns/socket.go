@@ -10,8 +10,8 @@ import (
 	"pontoon/internal/base/config"
 )
 
-// ListenSocket opens the Unix socket at e.Addr. It replaces a socket that a killed process has left there, but no
-// other file, and no socket on which a process is listening. Closing the listener deletes the socket.
+// ListenSocket opens the Unix socket at e.Addr. It replaces a socket that a killed process left behind, but never
+// another kind of file or a socket on which a process is listening. Closing the listener deletes the socket.
 func ListenSocket(e config.Endpoint) (net.Listener, error) {
 	l, err := net.Listen("unix", e.Addr)
 	if errors.Is(err, syscall.EADDRINUSE) && isAbandoned(e.Addr) {
@@ -40,7 +40,7 @@ func isAbandoned(path string) bool {
 
 // socketError is like ListenError, for a Unix socket.
 func socketError(err error, e config.Endpoint) error {
-	hint := "choose a path of less than 100 bytes in an existing, writable directory"
+	hint := "choose a path shorter than 100 bytes in an existing, writable directory"
 	if errors.Is(err, syscall.EADDRINUSE) {
 		hint = "stop the process that uses this file, or choose another path"
 	}

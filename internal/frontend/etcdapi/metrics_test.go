@@ -21,6 +21,6 @@ func TestConstantMetrics(t *testing.T) {
 	}
 	const want = `^etcd_cluster_version cluster_version=3\.\d+; etcd_server_id server_id=ab; etcd_server_version `
 	if !regexp.MustCompile(want).MatchString(got) {
-		t.Errorf("the metrics are %q, want a match of %q", got, want)
+		t.Errorf("the metrics are %q, want a match for %q", got, want)
 	}
 }

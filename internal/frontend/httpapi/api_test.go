@@ -124,7 +124,7 @@ func TestSizeLimits(t *testing.T) {
 	})
 }
 
-// A mistake in the base URL must not make a request use another key.
+// A mistake in the base URL must not make a request use the wrong key.
 func TestWrongBaseURL(t *testing.T) {
 	_, b, addr := serveReference(t)
 	for path, meant := range map[string]string{

@@ -204,8 +204,8 @@ func isReserved(arg string) bool {
 	return err == nil && (slices.Contains(reservedNames, first) || withoutWrongBase(key) != "")
 }
 
-// withoutWrongBase returns the path that a client has meant if its base URL ends in a slash, or has a prefix that a
-// proxy has not removed. Its request would otherwise use another key than those of other clients. key is the decoded
+// withoutWrongBase returns the path that a client intended if its base URL ends in a slash, or has a prefix that a
+// proxy has not removed. The request would otherwise use a different key than other clients do. key is the decoded
 // short path without its first slash. The result is empty if there is no sign of such a mistake.
 func withoutWrongBase(key string) string {
 	trimmed := strings.TrimLeft(key, "/")
@@ -232,7 +232,7 @@ func (c *Call) noSuchPath(path string) error {
 	if meant := withoutWrongBase(key); meant != "" {
 		return &errs.Error{
 			Err:    errs.PathNotFound,
-			Detail: "the base URL seems to end in a slash, or to have a path",
+			Detail: "the base URL seems to end in a slash or to include a path prefix",
 			Hint:   "did you mean " + pathForHint(meant) + "? Otherwise, " + hint,
 		}
 	}

@@ -236,9 +236,9 @@ func (r *Reporter) checkLinks(known map[uint64]report) error {
 	return errors.Join(broken...)
 }
 
-// isRunning reports whether another voter knows that a voter is running. The leader knows best, because it expects
+// isRunning reports whether another voter knows that voter id is running. The leader knows best, because it expects
 // responses from all members. Followers also stay connected to a process that hangs, so they count only if this
-// member knows no leader.
+// member does not know of a leader.
 func (r *Reporter) isRunning(id uint64, known map[uint64]report) bool {
 	lead := r.Leader()
 	for witness, v := range known {

@@ -283,7 +283,7 @@ func TestBrokenLinks(t *testing.T) {
 	}
 }
 
-// A member that is cut off from the leader knows no leader, but learns from a third voter that the leader is running.
+// A member that is cut off from the leader has no leader, but learns from a third voter that the leader is running.
 func TestBrokenLinkToLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}

@@ -14,7 +14,7 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-// Even at debug level, no claim of a peer causes the texts on which Bitnami's script deletes the data directory.
+// Even at debug level, a peer cannot trigger the messages that make Bitnami's script delete the data directory.
 func TestLogForLaunchers(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	e := newEndWith(t, 1, Config{Log: zap.New(core)})
@@ -36,7 +36,7 @@ func TestLogForLaunchers(t *testing.T) {
 	for _, line := range logs.All() {
 		text := fmt.Sprint(line.Message, line.ContextMap())
 		if strings.Contains(text, "ID mismatch") || strings.Contains(text, logging.Removed) {
-			t.Fatalf("logged %s, want none of the texts on which launchers delete data", text)
+			t.Fatalf("logged %s, want none of the messages that make launchers delete data", text)
 		}
 	}
 }
