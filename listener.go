@@ -427,7 +427,8 @@ func (s *server) servePorts() {
 // logStarted logs one line that shows where this member is, and what to try next.
 func (s *server) logStarted() {
 	clients := s.cfg.ListenEtcd
-	try := "etcdctl put my-key hello --endpoints " + cmp.Or(cmp.Or(s.self.EtcdURLs...), clients)
+	advertised := cmp.Or(s.self.EtcdURLs...) // empty if the member listens only on sockets
+	try := "etcdctl put my-key hello --endpoints " + cmp.Or(advertised, clients)
 	if here := s.self.ClientURL; here != "" {
 		clients = trimAddr(s.clientListener)
 		try = "curl -X PUT -d hello " + here + "/my-key"

@@ -13,7 +13,7 @@ import (
 // It sets unexported fields, because rafthttp's public API cannot do this. As of etcd 3.7, Transport.Start builds its
 // own round trippers and probers from the fields TLSInfo and DialTimeout, and nothing returns or replaces them. Neither
 // field accepts a dialer or a resolver, or gives access to requests. Pontoon needs that access to cache addresses
-// (resolver), mark its requests (pool), notice refused connections (streamDialer) and cancel snapshots (link.RoundTrip).
+// (resolver), mark its requests (pool), notice refused connections (streamDialer) and cancel snapshots (snapshot.go).
 // The remaining hooks, net.DefaultResolver and the proxy variables, would affect the whole process.
 //
 // TestRafthttpFields fails if an upgrade of rafthttp changes these fields.
