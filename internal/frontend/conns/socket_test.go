@@ -1,10 +1,13 @@
 package conns
 
 import (
+	"errors"
+	"io"
 	"net"
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"pontoon/internal/base/config"
 )
@@ -59,5 +62,39 @@ func TestAddressOfSocketClient(t *testing.T) {
 	defer c.Close()
 	if got := c.RemoteAddr().String(); got != "unix:socket" {
 		t.Errorf("the client's address is %q, want unix:socket", got)
+	}
+}
+
+// A socket has the same limit on connections as a TCP port: an idle connection is closed to make room for a new one.
+func TestSocketConnectionsAreBounded(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const maxConns = 1
+	l, err := listenAt(config.Endpoint{Addr: "socket", Socket: true}, maxConns)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	connect := func() (client net.Conn, server *Conn) {
+		client, err := net.Dial("unix", "socket")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { client.Close() })
+		accepted, err := l.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { accepted.Close() })
+		return client, accepted.(*Conn)
+	}
+
+	idle, _ := connect()
+	for range maxConns + HealthSlots {
+		_, server := connect()
+		server.Begin()
+	}
+	idle.SetReadDeadline(time.Now().Add(20 * time.Second))
+	if _, err := idle.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+		t.Errorf("reading from the idle connection returned %v, want EOF", err)
 	}
 }
