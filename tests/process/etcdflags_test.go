@@ -215,6 +215,17 @@ func TestProcessOnSockets(t *testing.T) {
 	}
 }
 
+// A script renders the configuration file into a pipe, which can be read only once.
+func TestProcessEtcdSettingsFromPipe(t *testing.T) {
+	t.Parallel()
+	m := newEtcdMember(t, "piped")
+	cmd := harness.Command(m.dir, []string{"PONTOON_DISK_RESERVE=0"}, pontoontest.Binary(t), "etcd", "--config-file", "/dev/stdin")
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("name: piped\nlisten-client-urls: %s\nlisten-peer-urls: %s\n", m.url, m.peer))
+	m.Process = harness.Run(t, cmd)
+	m.WaitForLog(logging.Ready)
+	m.WantLog("data in piped.etcd")
+}
+
 // etcdMember is a member that is started with etcd's flags.
 type etcdMember struct {
 	*harness.Process

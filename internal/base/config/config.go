@@ -190,6 +190,9 @@ Exit codes of pontoon status: 0 the cluster is healthy; 3 impaired; 1 unavailabl
 const flagsText = `The flags of a member can be written with one dash or two, or set as environment variables:
 PONTOON_DATA_DIR is --data-dir. A flag takes precedence over its variable.
 
+On Linux, a member re-executes its binary once at startup, to save CPU time. If a sandbox forbids execve, set
+PONTOON_TIMER_SLACK=off.
+
 Exit codes of a member: 0 stopped, or removed from the cluster; 1 could not start or run; 2 invalid flags;
 3 disk failure: nothing was acknowledged after it.
 

@@ -17,9 +17,9 @@ package host
 //		}
 //	}
 //
-// Caveats: call ReduceWakeups before anything else, because only open files survive it. If no processor is idle, a
-// thread in a long system call keeps its processor for about 5 ms instead of 0.1 ms. With a single processor, this
-// would block everything, so ReduceWakeups uses at least two, or does nothing if GOMAXPROCS is 1. If the environment
-// variable PONTOON_TIMER_SLACK is set, ReduceWakeups does not execute the program again, which helps debuggers.
+// Caveats: call ReduceWakeups before anything else, because the program starts over, and cannot read a pipe twice. If
+// no processor is idle, a thread in a long system call keeps its processor for about 5 ms instead of 0.1 ms. With a
+// single processor, this would block everything, so ReduceWakeups uses at least two, or does nothing if GOMAXPROCS is
+// 1. With PONTOON_TIMER_SLACK=off in the environment, ReduceWakeups does nothing, which helps debuggers and sandboxes.
 //
 // See docs/decisions/optimizations.md for the rationale.

@@ -21,6 +21,7 @@ import (
 // report describes the state of a program after it has called ReduceWakeups.
 type report struct {
 	PID, Processors, Slack int
+	Name                   string
 	Args                   []string
 	Marked                 bool   // the environment still has PONTOON_TIMER_SLACK
 	Threads, Slow          int    // all threads, and those with the slack of the monitor; 0 if it cannot be read
@@ -46,6 +47,8 @@ func TestMain(m *testing.M) {
 		}()
 	}
 	r := report{Err: fmt.Sprint(ReduceWakeups()), PID: os.Getpid(), Processors: runtime.GOMAXPROCS(0), Args: os.Args[1:]}
+	name, _ := os.ReadFile("/proc/self/comm")
+	r.Name = strings.TrimSpace(string(name))
 	_, r.Marked = os.LookupEnv(slackVariable)
 	r.Slack, _ = unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	var files unix.Rlimit
@@ -156,5 +159,24 @@ func TestReduceWakeupsFails(t *testing.T) {
 	r := run(t, cmd)
 	if !strings.Contains(r.Err, "execute") || r.Slow != 0 || r.Files < r.FilesMost-1 {
 		t.Errorf("the program reported %+v", r)
+	}
+}
+
+// The process keeps its name. A launcher's choice of os.Args[0] cannot make it execute another program.
+func TestReduceWakeupsKeepsName(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	link := filepath.Join(dir, "etcd")
+	if err := os.Symlink(self, link); err != nil {
+		t.Fatal(err)
+	}
+	for arg0, want := range map[string]string{link: "etcd", "etcd": "etcd", "./etcd": "etcd", "/bin/true": filepath.Base(self)} {
+		r := run(t, &exec.Cmd{Path: link, Args: []string{arg0}, Dir: dir}, "PATH="+dir)
+		if r.Name != want || r.Err != "<nil>" {
+			t.Errorf("started as %s, the process is called %q with error %s, want %q", arg0, r.Name, r.Err, want)
+		}
 	}
 }
