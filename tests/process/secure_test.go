@@ -117,3 +117,15 @@ func TestProcessOwnCertificates(t *testing.T) {
 		t.Errorf("the certificate ends at %v", end)
 	}
 }
+
+// A secrets manager passes the secret through a pipe. The member needs it repeatedly, but can read it only once.
+func TestProcessSecretFromPipe(t *testing.T) {
+	t.Parallel()
+	s := harness.NewCluster(t, 1)
+	file := s.NewSecret()
+	cmd := s.Command(1, "--secret-file", "/dev/stdin")
+	cmd.Stdin = strings.NewReader(harness.ReadFile(t, file))
+	p := s.Run(1, cmd)
+	p.WaitReady()
+	p.As(s.RootToken(file)).Put("key", "value")
+}

@@ -7,6 +7,7 @@ package secret
 
 import (
 	"bufio"
+	"bytes"
 	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
@@ -38,19 +39,18 @@ func New() Secret {
 // used to sign, and both are trusted. Empty lines and lines that start with # are ignored. Read
 // refuses a file that every user of the machine can read.
 func Read(file string) ([]Secret, error) {
-	f, err := os.Open(file)
+	text, err := ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("secret file: %w", err)
 	}
-	defer f.Close()
-	info, err := f.Stat()
+	info, err := os.Stat(file)
 	if err != nil {
 		return nil, fmt.Errorf("secret file: %w", err)
 	}
 	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
 		return nil, fmt.Errorf("secret file %s can be read by every user of this machine: chmod 600 %s", file, shell.Quote(file))
 	}
-	secrets, err := parse(f)
+	secrets, err := parse(bytes.NewReader(text))
 	if err != nil {
 		return nil, fmt.Errorf("secret file %s: %w", file, err)
 	}
