@@ -8,7 +8,7 @@
 //	etcdpeers.go    etcd's settings for the peer ports and for the first start
 //	etcdtable.go    which of etcd's settings are honored, ignored or refused
 //	etcdoptions.go  etcd's settings for TLS, logins, request limits and the log
-//	etcdadvice.go   rewords messages so that they name etcd's settings and commands
+//	etcdadvice.go   rewords advice so that it names etcd's settings
 //	credentials.go  the flags for secrets, certificates and the audit log
 //	values.go       types of flag values
 //	flags.go        parsing and error messages, which the client commands use as well

@@ -93,7 +93,7 @@ func keepAuth(tx *bbolt.Tx, loader *kv.Loader, limits Limits) error {
 		loader.EnableAuth()
 	case limits.NoSecret:
 		return errors.New("the snapshot's cluster required tokens, which a snapshot does not contain, so this cluster " +
-			"would have no authentication; use Pontoon's flags with --secret-file, or start without the snapshot, " +
+			"would have no authentication; use Pontoon's flags with a cluster secret, or start without the snapshot, " +
 			"enable authentication and run pontoon restore")
 	}
 	return nil

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/config"
 )
 
 // DataLoss describes a leader that lacks committed entries. Raft rules this out, so a disk was rolled back, and none of
@@ -14,6 +16,8 @@ type DataLoss struct {
 	Leader    uint64 // lacks the entries
 	Holder    uint64 // still has them
 	SoleVoter bool   // Leader needed no other member's vote, so its own disk was rolled back
+
+	behavior config.Behavior // determines the command in the advice
 }
 
 // Problem returns the error to report, or nil if no loss is known.
@@ -33,8 +37,8 @@ func (l *DataLoss) Error() string {
 	return fmt.Sprintf("%[1]s has lost data, as if restored from an older image: member %[2]d has committed entries "+
 		"that member %[3]d lacks. To keep these entries, stop all members and run pontoon recover on member %[2]d. "+
 		"That discards what member %[3]d has accepted since, so back it up first if it is running. To discard the older "+
-		"entries instead, remove member %[2]d while member %[3]d is running (pontoon members remove %[2]d), "+
-		"and add a new member with an empty data directory", who, l.Holder, l.Leader)
+		"entries instead, remove member %[2]d while member %[3]d is running (%[4]s), "+
+		"and add a new member with an empty data directory", who, l.Holder, l.Leader, l.behavior.RemoveCommand(l.Holder))
 }
 
 // recordLoss reports that leader lacks entries that holder has committed, and returns the report. The report remains
@@ -44,6 +48,7 @@ func (c *core) recordLoss(leader, holder uint64) *DataLoss {
 		Leader:    leader,
 		Holder:    holder,
 		SoleVoter: slices.Equal(c.status.Members.Voters(), []uint64{leader}),
+		behavior:  c.Config.Behavior,
 	}
 	c.status.Loss = loss
 	return loss

@@ -43,7 +43,7 @@ func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
 func (f *FSM) applyComparison(v consistency.Comparison) {
 	for _, id := range v.Minority {
 		f.Log.Error(fmt.Sprintf("the data of member %d differs from the majority's; it stops serving clients; restart it, "+
-			"and replace it if this happens again (pontoon members remove %d, then add a new one)", id, id),
+			"and replace it if this happens again (%s, then add a new one)", id, f.Config.RemoveCommand(id)),
 			zap.Uint64("differs", id), zap.Uint64("at_entry", v.About.Index))
 	}
 	if v.Status == f.Shared.Consistency() {
@@ -92,8 +92,8 @@ func (f *FSM) markDiverged(why string) {
 	f.Shared.Watches.Discard()
 	f.Log.Error(fmt.Sprintf("the data of this member is wrong: %s. It no longer serves clients, but still votes and stores "+
 		"the log. Restart it: it then rebuilds its data from the last good snapshot and the log. If this happens again, check "+
-		"the machine's memory and replace the member (pontoon members remove %d, then add a new one with an empty data "+
-		"directory)", why, f.Config.ID))
+		"the machine's memory and replace the member (%s, then add a new one with an empty data directory)",
+		why, f.Config.RemoveCommand(f.Config.ID)))
 }
 
 // MarkBroken handles a snapshot from Broken. It ignores the snapshot if one from a leader has replaced the damaged data

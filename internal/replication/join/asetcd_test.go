@@ -53,3 +53,20 @@ func TestLostDataAdviceNamesEtcdctl(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
+
+// The commands in advice work with etcd's settings, which serve no membership changes through the HTTP API.
+func TestMemberCommandsAsEtcd(t *testing.T) {
+	cfg, err := config.Parse([]string{"etcd", "--name", "a"}, nil)
+	must(t, err)
+	table := &membership.Table{}
+	for got, want := range map[string]string{
+		addCommand(&cfg, table, cfg.ID, "http://a:1"): "etcdctl member add a --peer-urls http://a:1",
+		addCommand(&cfg, table, 0xab, "http://b:1"):   "etcdctl member add NAME --peer-urls http://b:1",
+		moveCommand(&cfg, table, 0xab):                "etcdctl member update ab --peer-urls " + cfg.PeerURL(),
+		cfg.RemoveCommand(0xab):                       "etcdctl member remove ab",
+	} {
+		if got := cfg.Reword(got); got != want {
+			t.Errorf("the command is %q, want %q", got, want)
+		}
+	}
+}
