@@ -7,8 +7,8 @@ import (
 // openCall is a call that has not ended.
 type openCall struct {
 	arrived
-	streamBytes int64 // bytes that the call contributes to Pool.Streams
-	isCandidate bool  // it is a waiting Lock or Campaign call
+	streamBytes int64 // bytes that the call contributes to Pool.streams
+	isCandidate bool  // see StreamKind.Unary
 	windowUsed  int64 // bytes of data that were sent, minus the client's window updates
 	dataEnd     int64 // conns.Conn.Written after the call's last data frame
 	unreadSteps int   // since that frame; see observe
@@ -101,13 +101,13 @@ func (c *Conn) endCall(stream uint32) {
 	c.releaseSurplus()
 }
 
-// Activate counts a call. If the connection has no other calls, Activate reserves one of the slots for active
-// connections, and reports whether this was possible.
+// Activate counts a call that is being served. If the connection has no other such calls, Activate reserves one of the
+// slots for active connections, and reports whether this was possible.
 func (c *Conn) Activate(principal string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.active == 0 {
-		if !c.s.Active.Acquire(principal, c.s.limits.MaxConns) {
+		if !c.pool.Active.Acquire(principal, c.pool.limits.MaxConns) {
 			return false
 		}
 		c.mu.slotOwner = principal
@@ -122,6 +122,6 @@ func (c *Conn) Deactivate() {
 	defer c.mu.Unlock()
 	c.mu.active--
 	if c.mu.active == 0 {
-		c.s.Active.Release(c.mu.slotOwner)
+		c.pool.Active.Release(c.mu.slotOwner)
 	}
 }

@@ -21,19 +21,20 @@ type Share struct {
 // exhausted reports whether the whole budget, and not only this share, has less than n bytes left.
 func (s Share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 
-// Reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting.
-func (s *Pool) Reserve(ctx context.Context, from Share, n int64) error {
+// Reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting. If it fails, it returns the
+// error for the budget's limit.
+func (p *Pool) Reserve(ctx context.Context, from Share, n int64) error {
 	if from.TryReserve(from.Principal, n) {
 		return nil
 	}
 	waiter := from.Principal
-	if from.Budget == &s.limits.Memory.Public {
+	if from.Budget == &p.limits.Memory.Public {
 		waiter = "public" // together, clients without a token get as many slots as one token
 	}
-	if !s.Waiting.Acquire(waiter, MaxWaiting) {
+	if !p.waiting.Acquire(waiter, maxWaiting) {
 		return from.Name.Reached()
 	}
-	defer s.Waiting.Release(waiter)
+	defer p.waiting.Release(waiter)
 	return from.Reserve(ctx, from.Principal, n)
 }
 
@@ -42,13 +43,13 @@ func (s *Pool) Reserve(ctx context.Context, from Share, n int64) error {
 func (c *Conn) Identify(principal string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	calls := &c.s.limits.Memory.Calls
+	calls := &c.pool.limits.Memory.Calls
 	if c.mu.budget.Budget == calls {
 		return
 	}
 	c.mu.budget.Release(c.mu.budget.Principal, c.mu.reserved)
-	c.s.Streams.Release(c.mu.budget.Principal, c.mu.streams)
-	c.s.Streams.Force(principal, c.mu.streams)
+	c.pool.streams.Release(c.mu.budget.Principal, c.mu.streams)
+	c.pool.streams.Force(principal, c.mu.streams)
 	c.mu.budget = Share{calls, principal}
 	c.mu.reserved = 0
 }
@@ -63,7 +64,8 @@ var expired = func() context.Context {
 	return ctx
 }()
 
-// Admit reserves the memory for the call whose header has just been read. It does not wait.
+// Admit reserves the memory for the call whose header has just been read, or returns the error for the budget's limit.
+// It does not wait. Only the reading goroutine may call it.
 func (c *Conn) Admit() error {
 	err := c.reserve(expired, CallBytes)
 	// A few calls may start without memory if the whole budget is exhausted, rather than only the token's share. The
@@ -84,7 +86,7 @@ func (r throttledReader) Read(p []byte) (int, error) {
 	c := r.conn
 	if c.mustReserve() {
 		if err := c.awaitMemory(); err != nil {
-			c.s.limits.Refusals.Add(errs.LimitOf(err))
+			c.pool.limits.Refusals.Add(errs.LimitOf(err))
 			return 0, err
 		}
 	}
@@ -93,7 +95,7 @@ func (r throttledReader) Read(p []byte) (int, error) {
 	if n >= readBuffer { // there may be more data, so let other clients continue
 		runtime.Gosched()
 	}
-	c.s.received.Add(float64(n))
+	c.pool.received.Add(float64(n))
 	return n, err
 }
 
@@ -101,7 +103,7 @@ func (r throttledReader) Read(p []byte) (int, error) {
 // because the call that needs the memory may have been refused. Once that call ends, the connection's streams can
 // continue.
 func (c *Conn) awaitMemory() error {
-	deadline := time.Now().Add(c.s.limits.DefaultTimeout)
+	deadline := time.Now().Add(c.pool.limits.DefaultTimeout)
 	for c.mustReserve() {
 		ctx, cancel := context.WithTimeout(context.Background(), fairshare.ReclaimEvery)
 		err := c.reserve(ctx, math.MaxInt64)
@@ -145,7 +147,7 @@ func (c *Conn) reserve(ctx context.Context, maxBytes int64) error {
 	c.mu.Lock()
 	budget := c.mu.budget
 	n := min(c.mu.used-c.mu.reserved, maxBytes)
-	hasNoToken := budget.Budget == &c.s.limits.Memory.Public
+	hasNoToken := budget.Budget == &c.pool.limits.Memory.Public
 	if hasNoToken && c.mu.used > budget.Limit/16 {
 		ctx = expired // no legitimate client needs this much without a token, so it must not make logins wait
 	}
@@ -154,7 +156,7 @@ func (c *Conn) reserve(ctx context.Context, maxBytes int64) error {
 		return nil
 	}
 
-	if err := c.s.Reserve(ctx, budget, n); err != nil {
+	if err := c.pool.Reserve(ctx, budget, n); err != nil {
 		return err
 	}
 

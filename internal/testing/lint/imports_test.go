@@ -57,6 +57,9 @@ var importRules = []struct {
 	{"only etcd's API uses gRPC", func(from, to string) bool {
 		return within(to, "google.golang.org/grpc") && !within(from, "internal/frontend/etcdapi", "tests")
 	}},
+	{"package rpcconn sees only frames and budgets, so it needs neither gRPC nor etcd", func(from, to string) bool {
+		return from == "internal/frontend/rpcconn" && within(to, "google.golang.org", "go.etcd.io", "internal/frontend/etcdapi")
+	}},
 	{"the Go client adds no dependencies to other programs", func(from, to string) bool {
 		client := []string{"client", "api", "internal/base/secret", "internal/base/shell"}
 		first, _, _ := strings.Cut(to, "/")
