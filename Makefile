@@ -58,7 +58,7 @@ sweep: ## damage every bit of a member's files, and start from what a power loss
 	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
 sim: ## run the large recovery searches, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'
-	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/recovery
+	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/handshake
 	go test -run 'TestSim$$' -timeout 0 . $(SIM)
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost

@@ -29,7 +29,7 @@ import (
 	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
 	"pontoon/internal/testing/disktest"
@@ -837,7 +837,7 @@ func TestRetiredMemberDoesNotElectRemovedOne(t *testing.T) {
 		must(t, c.nodes[a].store.RemoveMember(c.ctx(), removed, false))
 		c.nodes[a].fill("k", 20)
 		restore()
-		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() != recovery.Hello })
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() != handshake.Hello })
 		c.start(b)
 		c.nodes[b].ends()
 		c.stop(a)

@@ -16,7 +16,7 @@ import (
 )
 
 // maxClockError is how far the clock of a member may be ahead. Incarnations are based on the clock
-// (recovery.StartLog.Restart), and after an incarnation near the maximum, all later batches of that member would count
+// (handshake.StartLog.Restart), and after an incarnation near the maximum, all later batches of that member would count
 // as old.
 const maxClockError = 100 * 365 * 24 * time.Hour
 

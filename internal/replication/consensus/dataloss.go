@@ -11,7 +11,7 @@ import (
 )
 
 // DataLoss describes a leader that lacks committed entries. Raft rules this out, so a disk was rolled back, and none of
-// the members that elected the leader could detect it (see package recovery).
+// the members that elected the leader could detect it (see package handshake).
 type DataLoss struct {
 	Leader    uint64 // lacks the entries
 	Holder    uint64 // still has them

@@ -51,7 +51,7 @@ func newTracker(c *core) *tracker {
 }
 
 // seen records a message from a member. Other senders are ignored, so that they cannot make lastSeen grow. Hellos (see
-// recovery.Hello) never reach this method, so a leader does not count a member as alive until both have completed the
+// handshake.Hello) never reach this method, so a leader does not count a member as alive until both have completed the
 // handshake.
 func (t *tracker) seen(id uint64) {
 	if _, known := t.lastSeen[id]; known || t.status.Members.Index(id) >= 0 {

@@ -1,6 +1,6 @@
 // Package consensus implements the rules that Pontoon adds to etcd's raft library: which messages raft may see, when
 // proposals and reads are given to it, what waits for the disk, and how members are changed. It does no I/O. It
-// assumes, as raft does, that no member forgets what it has synced; package recovery ensures this.
+// assumes, as raft does, that no member forgets what it has synced; package handshake ensures this.
 //
 // The raft loop creates a RawNode with Rules.RaftConfig, attaches it, and then gives it its input through the rules:
 //

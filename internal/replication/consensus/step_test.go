@@ -15,7 +15,7 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 )
 
 // Check rejects these messages, and does not change them.
@@ -146,7 +146,7 @@ func TestRejectedMessages(t *testing.T) {
 			bad[fmt.Sprintf("%v without a term", typ)] = message(typ, 2, 0)
 		}
 	}
-	must(t, n.Check(message(recovery.Hello, 2, 0), n.header)) // it is only invalid with a term
+	must(t, n.Check(message(handshake.Hello, 2, 0), n.header)) // it is only invalid with a term
 	for size := range 20 {
 		for typ := range peerTypes {
 			heartbeat := typ == raftpb.MsgHeartbeat || typ == raftpb.MsgHeartbeatResp

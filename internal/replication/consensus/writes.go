@@ -16,7 +16,7 @@ import (
 // member (the thesis, 10.2.1). Only these things wait for this member's disk:
 //
 //   - Its votes and acknowledgments, including those to itself. They are promises that must survive a crash (the
-//     thesis, 3.8). Package recovery also depends on this: the position in such a message includes the write.
+//     thesis, 3.8). Package handshake also depends on this: the position in such a message includes the write.
 //   - Its own election and its election timer; see acceptVote and timerRuns.
 //   - A snapshot from a leader, and the commit of a membership change; see writeQueue.barrier.
 

@@ -14,7 +14,7 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
@@ -66,7 +66,7 @@ func (s *Starter) askLearners(ctx context.Context, table *membership.Table, last
 			}
 			if peer.Info.Committed > last {
 				return s.Disk.Retire(fmt.Errorf("%w: its log ends at entry %d, but member %d has committed entry %d, "+
-					"so recover the cluster from that member", recovery.ErrRolledBack, last, peer.Info.Member, peer.Info.Committed))
+					"so recover the cluster from that member", handshake.ErrRolledBack, last, peer.Info.Member, peer.Info.Committed))
 			}
 			silent = slices.DeleteFunc(silent, func(id uint64) bool { return id == peer.Info.Member })
 		}

@@ -9,7 +9,7 @@ import (
 
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/data/record"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 )
 
 // maxTermJump limits how far a message's term may be ahead. Elections cannot add more while a member is away, and a
@@ -73,7 +73,7 @@ var rules = map[raftpb.MessageType]rule{
 	raftpb.MsgTimeoutNow:     {validContext: empty},
 	raftpb.MsgReadIndex:      {validContext: empty, noTerm: true, more: checkRead},
 	raftpb.MsgReadIndexResp:  {validContext: empty, more: checkRead},
-	recovery.Hello:           {validContext: empty, noTerm: true},
+	handshake.Hello:          {validContext: empty, noTerm: true},
 }
 
 func empty(c []byte) bool           { return len(c) == 0 }

@@ -20,24 +20,24 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/disktest"
 )
 
 // promise is what a member must keep from the moment when the promise appears in the trace.
 type promise struct {
-	Entries  map[uint64]uint64 `json:"entries"` // acknowledged entries: index → term
-	Commit   uint64            `json:"commit"`  // highest index that was acknowledged as committed
-	Term     uint64            `json:"term"`
-	Vote     uint64            `json:"vote"`
-	Position recovery.Position `json:"position"`         // the latest one that StartLog has returned
-	Member   uint64            `json:"member"`           // the lowest ID that may be loaded
-	Retiring bool              `json:"retiring"`         // Load may return ErrRetired
-	Salvage  uint64            `json:"salvage"`          // Salvage must return the log up to this entry
-	Deleting bool              `json:"deleting"`         // the old files are either complete or gone
-	Removed  string            `json:"removed"`          // "", "may" or "is"
-	Hash     map[uint64]uint64 `json:"hash,omitempty"`   // of the data in each snapshot: index → hash
-	Served   bool              `json:"served,omitempty"` // the data directory is complete
+	Entries  map[uint64]uint64  `json:"entries"` // acknowledged entries: index → term
+	Commit   uint64             `json:"commit"`  // highest index that was acknowledged as committed
+	Term     uint64             `json:"term"`
+	Vote     uint64             `json:"vote"`
+	Position handshake.Position `json:"position"`         // the latest one that StartLog has returned
+	Member   uint64             `json:"member"`           // the lowest ID that may be loaded
+	Retiring bool               `json:"retiring"`         // Load may return ErrRetired
+	Salvage  uint64             `json:"salvage"`          // Salvage must return the log up to this entry
+	Deleting bool               `json:"deleting"`         // the old files are either complete or gone
+	Removed  string             `json:"removed"`          // "", "may" or "is"
+	Hash     map[uint64]uint64  `json:"hash,omitempty"`   // of the data in each snapshot: index → hash
+	Served   bool               `json:"served,omitempty"` // the data directory is complete
 }
 
 // crashLife is the member whose writes are recorded. It runs in a separate process.

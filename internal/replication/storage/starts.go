@@ -6,17 +6,17 @@ import (
 	"path/filepath"
 	"time"
 
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 )
 
-// The file "starts" contains recovery.StartLog.Starts.
+// The file "starts" contains handshake.StartLog.Starts.
 
 func (s *Store) startsPath() string { return filepath.Join(s.Dir, "starts") }
 
 // StartLog returns this member's starts and its count of synced writes. Call it after Load, on the goroutine that calls
 // NextIncarnation. Another goroutine may be writing the log.
-func (s *Store) StartLog() recovery.StartLog {
-	return recovery.StartLog{Starts: s.starts, Writes: s.writes.Load()}
+func (s *Store) StartLog() handshake.StartLog {
+	return handshake.StartLog{Starts: s.starts, Writes: s.writes.Load()}
 }
 
 // NextIncarnation records a start on disk, and returns its incarnation. The incarnation is higher than seen, the

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/disktest"
 )
 
@@ -79,7 +79,7 @@ func TestIncompleteWriteDoesNotCount(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
 	must(t, d.Bootstrap(1, threeMembers(), nil))
 	d.mustLoad(t)
-	if h := d.StartLog(); h.Writes != 0 || !slices.Equal(h.Starts, recovery.NewStartLog().Starts) {
+	if h := d.StartLog(); h.Writes != 0 || !slices.Equal(h.Starts, handshake.NewStartLog().Starts) {
 		t.Errorf("a new member has the history %v", h)
 	}
 	d.mustSave(t, hardState(1, 1, 0))

@@ -37,7 +37,7 @@ import (
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 )
 
 // ErrDisk marks errors of the log or of a snapshot write. The process ends with exit code 3.
@@ -71,9 +71,9 @@ type Store struct {
 	// no limit.
 	MaxState int64
 
-	markFile *os.File            // the file "synced"
-	mark     syncMark            // its content
-	starts   []recovery.Position // the content of the file "starts"
+	markFile *os.File             // the file "synced"
+	mark     syncMark             // its content
+	starts   []handshake.Position // the content of the file "starts"
 
 	noInodesSince atomic.Int64              // when the file system ran out of inodes, as UnixNano, or 0 while it has some
 	noRoom        wait.Value[noRoomFailure] // zero unless the last attempt to write a snapshot filled the disk
@@ -371,7 +371,7 @@ func (s *Store) createSmallFiles() error {
 	if err := writeJSON(filepath.Join(s.Dir, formatFile), format); err != nil {
 		return err
 	}
-	return writeJSON(s.startsPath(), recovery.NewStartLog().Starts)
+	return writeJSON(s.startsPath(), handshake.NewStartLog().Starts)
 }
 
 // beginFileWork must be called before files in snap/ are changed outside the raft loop, and done

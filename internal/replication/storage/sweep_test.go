@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/disktest"
 )
 
@@ -38,7 +38,7 @@ type fixture struct {
 	entries  []*raftpb.Entry // entries[i] is entry i; nil below 2
 	hash     []uint64        // hash[i] is the hash of the data after entry i
 	hard     *raftpb.HardState
-	position recovery.Position
+	position handshake.Position
 	written  map[[2]uint64]*raftpb.Entry // by index and term, including entries that were replaced
 	older    map[string][][]byte         // earlier contents of each file
 	files    map[string][]byte           // current contents, by path in dir

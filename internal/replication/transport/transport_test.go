@@ -33,7 +33,7 @@ import (
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
-	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
@@ -564,7 +564,7 @@ func TestMissingCertificateIsExplained(t *testing.T) {
 
 // rafthttp delivers the recovery header both in hellos and in consecutive appends.
 func TestHandshakeSurvivesStreams(t *testing.T) {
-	for stream, typ := range map[string]raftpb.MessageType{"message": recovery.Hello, "msgapp": raftpb.MsgApp} {
+	for stream, typ := range map[string]raftpb.MessageType{"message": handshake.Hello, "msgapp": raftpb.MsgApp} {
 		t.Run(stream, func(t *testing.T) {
 			// rafthttp falls back to other connections, so this stream must be the only one from a to b.
 			a, b := newEnd(t, 1), newEnd(t, 2)
@@ -576,17 +576,17 @@ func TestHandshakeSurvivesStreams(t *testing.T) {
 			a.AddPeer(2, unreachableURL)
 			b.AddPeer(1, []string{server.URL})
 
-			handshake := recovery.NewHandshake(1, recovery.NewStartLog)
+			stamper := handshake.New(1, handshake.NewStartLog)
 			one := new(uint64(1))
 			poll.Until(t, "two messages", func() bool {
 				m := &raftpb.Message{Type: typ.Enum(), From: one, To: new(uint64(2)), Term: one, LogTerm: one}
-				handshake.Stamp(m)
+				stamper.Stamp(m)
 				a.Send([]*raftpb.Message{m})
 				return len(b.node.received) >= 2
 			})
 			for i := range 2 {
 				m := <-b.node.received
-				if _, stamped := recovery.Sender(m); !stamped || m.GetLogTerm() != 1 {
+				if _, stamped := handshake.Sender(m); !stamped || m.GetLogTerm() != 1 {
 					t.Errorf("message %d has lost its header or its log term: %v", i, m)
 				}
 			}

@@ -18,8 +18,8 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/replication/join"
-	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
 )
@@ -34,7 +34,7 @@ type Disk struct {
 	meta       storage.Metadata
 	log        engine.Log
 	snaps      map[uint64][]byte // index → complete file
-	history    recovery.StartLog
+	history    handshake.StartLog
 	retired    *storage.Retirement
 	instanceID uint64  // instance ID of the successor, once the member has retired
 	lineage    lineage // only for the checks
@@ -54,7 +54,7 @@ type Disk struct {
 }
 
 func newDisk(m *member) *Disk {
-	return &Disk{m: m, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: recovery.NewStartLog()}
+	return &Disk{m: m, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: handshake.NewStartLog()}
 }
 
 const (
@@ -416,7 +416,7 @@ func (d *Disk) FreeBytes() (int64, error) {
 }
 
 // StartLog returns the starts and the number of synced writes.
-func (d *Disk) StartLog() recovery.StartLog { return d.history }
+func (d *Disk) StartLog() handshake.StartLog { return d.history }
 
 // Retire records that the member has lost data. It always returns an error.
 func (d *Disk) Retire(reason error) error {

@@ -11,7 +11,7 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// guarantee is what the simulation records to check the guarantee of package recovery:
+// guarantee is what the simulation records to check the guarantee of package handshake:
 //
 //	A loss that is detected before the member takes part again is an ordinary permanent failure, for any number of
 //	voters and during any membership change. A peer misses a rollback only if, since its own start, it has admitted no

@@ -24,7 +24,7 @@
 // follow: all disks stall (stallAllDisks), the leader's process dies (killLeader), the network loses the leader's log
 // entries (loseEntries) or separates the leader (deposeLeader), a needed voter stays slow (needSlowVoter), or the links
 // become slow (slowDownLinks). Within seconds, all members must accept writes and reads and have the same data again,
-// and every response that a client received must have been correct. Only a loss that the guarantee of package recovery
+// and every response that a client received must have been correct. Only a loss that the guarantee of package handshake
 // does not cover waives some of these checks; the markers that begin with "seed/" count how often that happens.
 //
 // Random numbers must be drawn in an order that depends only on the seed. To check a change that should not affect

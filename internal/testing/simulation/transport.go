@@ -16,8 +16,8 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/replication/join"
-	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
 )
@@ -147,7 +147,7 @@ func (w *world) deliver(from origin, m *raftpb.Message) {
 
 // receive queues a message, and records its origin for checkAdmitted.
 func (p *process) receive(from origin, m *raftpb.Message) error {
-	if m.GetType() != recovery.Hello {
+	if m.GetType() != handshake.Hello {
 		p.origins[m] = from
 	}
 	return p.node.Receive(m)

@@ -1,4 +1,4 @@
-// Package recovery detects that a member's disk was rolled back to an older copy, before raft can rely on that disk. It
+// Package handshake detects that a member's disk was rolled back to an older copy, before raft can rely on that disk. It
 // does no I/O.
 //
 // Raft assumes that a member never forgets a vote or an acknowledged entry. One rule upholds this assumption:
@@ -12,7 +12,7 @@
 //
 // Package storage records a retirement, and package join replaces the member. docs/decisions/recovering.md explains the
 // design, and the tests of this package check it exhaustively.
-package recovery
+package handshake
 
 import (
 	"errors"
@@ -59,9 +59,9 @@ type peer struct {
 	sent Position // this member's position in its last message to the peer
 }
 
-// NewHandshake returns the handshake of member id. startLog returns what is synced to its disk, including the current
+// New returns the handshake of member id. startLog returns what is synced to its disk, including the current
 // start.
-func NewHandshake(id uint64, startLog func() StartLog) *Handshake {
+func New(id uint64, startLog func() StartLog) *Handshake {
 	return &Handshake{id: id, startLog: startLog, peers: map[uint64]*peer{}}
 }
 

@@ -1,4 +1,4 @@
-package recovery
+package handshake
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func newPair(t *testing.T) *pair {
 }
 
 func (p *pair) start(i int, disk StartLog) {
-	p.disks[i], p.handshakes[i] = disk, NewHandshake(idOf(i), func() StartLog { return p.disks[i] })
+	p.disks[i], p.handshakes[i] = disk, New(idOf(i), func() StartLog { return p.disks[i] })
 }
 
 // send stamps a message of member from, and gives the other member a copy.

@@ -1,6 +1,6 @@
 //go:build long
 
-package recovery
+package handshake
 
 import "testing"
 

@@ -1,4 +1,4 @@
-package recovery
+package handshake
 
 // Two exhaustive searches check this package. Both run the real Handshake and StartLog (machine_test.go):
 //

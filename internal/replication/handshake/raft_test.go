@@ -1,4 +1,4 @@
-package recovery
+package handshake
 
 // This file models raft as Pontoon uses it: with pre-votes, learners, and membership changes that take effect when they
 // are committed.
