@@ -1,4 +1,4 @@
-// Package members carries out requests to add, remove, update or promote a member, or to transfer leadership.
+// Package memberchange carries out requests to add, remove, update or promote a member, or to transfer leadership.
 //
 // Any member accepts such a request, but only the leader can decide on it, because only the leader knows which members
 // are alive and which have caught up. So a Changer sends the request to confChangeC if this member is the leader, and
@@ -6,7 +6,7 @@
 //
 // This file implements the retries, and requests.go has one method for each kind of request. Package membership defines
 // the member table and which changes to it are allowed.
-package members
+package memberchange
 
 import (
 	"context"
