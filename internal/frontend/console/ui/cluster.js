@@ -21,7 +21,22 @@ import {
 
 const cellsPerLog = 40;
 const scaleMargin = 1.2; // the cells cover this multiple of the largest lag, so that the shortest log fills some
-const figureColumns = 5; // the columns that drawFigures fills
+
+// columns describes the table of members. draw fills a cell, given the member's data from drawMembers. The header and
+// the cells of a column have its name in data-name, for the style sheet.
+const columns = [
+  {name: 'Member', newCell: newHeading, draw: drawHeading},
+  {name: 'Log', headerID: 'scale', newCell: () => el('td', {className: 'log'}), draw: drawLog},
+  textColumn('Behind', describeLag),
+  textColumn('Data', ({status}) => sizeOrDash(status.sizes?.state_bytes)),
+  textColumn('Disk free', ({status}) => sizeOrDash(status.disk_free_bytes)),
+  textColumn('Memory', ({status}) => sizeOrDash(status.memory_bytes)),
+  textColumn('Version', ({status}) => status.version || '–'),
+];
+
+function textColumn(name, describe) {
+  return {name, newCell: () => el('td'), draw: (cell, data) => setText(cell, describe(data))};
+}
 
 // rows maps a member ID to its table row. Rows are reused, so that users can click on what they contain.
 const rows = new Map();
@@ -46,14 +61,20 @@ function drawMembers() {
   const leader = findLeader(statuses);
   const lastIndexes = findLastIndexes(allMembers, leader);
   const scale = chooseScale(lastIndexes, leader, statuses);
+  if (!$('members').tHead.rows.length) $('members').tHead.append(newHeader());
   setText($('scale'), describeScale(scale));
   updateRows(allMembers);
   for (const member of allMembers) {
     const row = rows.get(member.id);
-    const lastIndex = lastIndexes.get(member.id);
-    drawHeading(row, member, leader?.id);
-    drawLog(row, lastIndex, scale);
-    drawFigures(row, member.id, lastIndex, scale);
+    row.className = rowClass(member.id, leader?.id);
+    const data = {
+      member,
+      status: polls.get(member.id)?.status ?? {},
+      leaderID: leader?.id,
+      lastIndex: lastIndexes.get(member.id), // undefined if it is unknown
+      scale,
+    };
+    for (const [i, column] of columns.entries()) column.draw(row.cells[i], data);
   }
 }
 
@@ -110,25 +131,38 @@ function updateRows(allMembers) {
   if (hasChanged) body.replaceChildren(...wanted);
 }
 
+function newHeader() {
+  const newCell = ({name, headerID}) => el('th', headerID ? {id: headerID} : {}, name);
+  return newTableRow(newCell);
+}
+
 function newRow(id) {
-  const row = el(
-    'tr',
-    {},
-    el('th', {scope: 'row'}, el('div', {}, el('b'), el('span', {}, el('span'), el('small')))),
-    el('td', {className: 'log'}),
-    ...Array.from({length: figureColumns}, () => el('td')),
-  );
+  const row = newTableRow(column => column.newCell());
   row.dataset.member = id;
   return row;
 }
 
-// drawHeading shows a member's name, state and address in the first cell of its row, and styles the row by that state.
-function drawHeading(row, member, leaderID) {
+// newTableRow returns a row with the cell that newCell returns for each column.
+function newTableRow(newCell) {
+  const row = el('tr');
+  for (const column of columns) {
+    const cell = newCell(column);
+    cell.dataset.name = column.name;
+    row.append(cell);
+  }
+  return row;
+}
+
+function newHeading() {
+  return el('th', {scope: 'row'}, el('div', {}, el('b'), el('span', {}, el('span'), el('small'))));
+}
+
+// drawHeading shows a member's name, state and address.
+function drawHeading(cell, {member, leaderID}) {
   const {id} = member;
-  const [stateLabel, addressLabel] = row.querySelector('th span').children;
-  row.className = rowClass(id, leaderID);
-  row.cells[0].className = customNames.has(id) || isLongID(id) ? 'long-id' : '';
-  setText(row.querySelector('th b'), memberName(id));
+  const [stateLabel, addressLabel] = cell.querySelector('span').children;
+  cell.className = customNames.has(id) || isLongID(id) ? 'long-id' : '';
+  setText(cell.querySelector('b'), memberName(id));
   setText(stateLabel, describeState(member, leaderID));
 
   const address = addresses.get(id) || '';
@@ -158,9 +192,8 @@ function describeRole(member, status, leaderID) {
   return status.role || 'voter';
 }
 
-// drawLog shows a member's log in the second cell of its row. lastIndex is undefined if it is unknown.
-function drawLog(row, lastIndex, scale) {
-  const picture = row.cells[1];
+// drawLog shows a member's log.
+function drawLog(picture, {lastIndex, scale}) {
   if (lastIndex === undefined) {
     picture.ariaLabel = null;
     picture.replaceChildren('unknown');
@@ -181,21 +214,8 @@ function logCells(lastIndex, {endIndex, entriesPerCell, committedIndex}) {
   return el('div', {}, ...starts.map(start => el('i', {className: classOf(start)})));
 }
 
-// drawFigures fills the remaining cells of a member's row. lastIndex is undefined if it is unknown.
-function drawFigures(row, id, lastIndex, scale) {
-  const {status = {}} = polls.get(id) || {};
-  const [, , ...cells] = row.cells;
-  const figures = {
-    Behind: lastIndex === undefined ? '–' : formatNumber(Math.max(0, scale.endIndex - lastIndex)),
-    Data: sizeOrDash(status.sizes?.state_bytes),
-    'Disk free': sizeOrDash(status.disk_free_bytes),
-    Memory: sizeOrDash(status.memory_bytes),
-    Version: status.version || '–',
-  };
-  for (const [i, [name, text]] of Object.entries(figures).entries()) {
-    cells[i].dataset.name = name; // shown on narrow screens, which have no table header
-    setText(cells[i], text);
-  }
+function describeLag({lastIndex, scale}) {
+  return lastIndex === undefined ? '–' : formatNumber(Math.max(0, scale.endIndex - lastIndex));
 }
 
 const sizeOrDash = bytes => (bytes ? formatSize(bytes) : '–');
