@@ -203,16 +203,16 @@ func (s survey) withProblems() (names []string) {
 	return names
 }
 
-// historyStart returns the time since which every change can be undone. The history is replicated, so the member that
-// has applied the most entries knows it best.
-func (s survey) historyStart() time.Time {
+// mostAdvanced returns the status of the member that has applied the most entries, unless its data is wrong. The history
+// is replicated, so that member knows best how far back undo reaches.
+func (s survey) mostAdvanced() api.Status {
 	var best api.Status
 	for _, status := range s.statuses() {
 		if !status.Diverged && status.AppliedIndex >= best.AppliedIndex {
 			best = status
 		}
 	}
-	return best.History.Since
+	return best
 }
 
 // backups returns the state of the backups of each member that has responded and has them turned on.

@@ -114,5 +114,5 @@ func TestPrivateBucket(t *testing.T) {
 	}
 
 	pontoon("1 key at revision", nil, "backup", planted)
-	pontoon("skipped "+planted+" is not authenticated", nil, "verify", "s3://my-backups/p", "--cluster", "abc")
+	pontoon("skipped a backup: "+planted+" is not authenticated", nil, "verify", "s3://my-backups/p", "--cluster", "abc")
 }

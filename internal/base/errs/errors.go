@@ -159,8 +159,8 @@ var (
 	MethodNotAllowed = New(api.CodeMethodNotAllowed, "Method not allowed", "method not allowed for this path",
 		"use one of the allowed methods; /v1/openapi.json describes every call")
 	Incomplete = New(api.CodeIncomplete, "Incomplete backup", "the backup is incomplete",
-		"send a backup that ends with the line {\"end\":true,…}; the keys before that have been written; "+
-			"with atomic=true, none have")
+		"send a backup that ends with the line {\"end\":true,…}; "+
+			"the keys that arrived have been written, unless the import was atomic")
 
 	// Time.
 	NotProposed = New(api.CodeOverloaded, "Timed out while queued",

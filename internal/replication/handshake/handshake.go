@@ -1,5 +1,5 @@
-// Package handshake detects that a member's disk was rolled back to an older copy, before raft can rely on that disk. It
-// does no I/O.
+// Package handshake detects that a member's disk was rolled back to an older copy, before raft can rely on that disk.
+// It does no I/O.
 //
 // Raft assumes that a member never forgets a vote or an acknowledged entry. One rule upholds this assumption:
 //

@@ -56,8 +56,8 @@ func (w *world) proposeRemoval(p *process, id uint64) {
 	w.proposeChange(p, membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: id}})
 }
 
-// proposeChange does what memberchange.Changer.Change does, without waiting. The result becomes true when the request has
-// ended, successfully or not.
+// proposeChange does what memberchange.Changer.Change does, without waiting. The result becomes true when the request
+// has ended, successfully or not.
 func (w *world) proposeChange(p *process, c membership.TableChange) (ended *bool) {
 	w.changes++
 	c.Version = membership.ChangeVersion
