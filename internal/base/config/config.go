@@ -341,7 +341,7 @@ func Parse(args, environ []string) (Config, error) {
 // parse returns c with the settings in args and environ.
 func (c Config) parse(args, environ []string) (Config, error) {
 	fs := c.flagSet()
-	err := ParseFlags(fs, args)
+	err := parseFlags(fs, args)
 	if errors.Is(err, ErrHelp) {
 		return c, err
 	}
@@ -415,7 +415,7 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 		name, known := flagNames[variable]
 		if !known {
 			warning := "unknown environment variable " + prefix + variable
-			if closest := Closest(variable, slices.Sorted(maps.Keys(flagNames))); closest != "" {
+			if closest := closestWord(variable, slices.Sorted(maps.Keys(flagNames))); closest != "" {
 				warning += "; did you mean " + prefix + closest + "?"
 			}
 			c.Warnings = append(c.Warnings, warning)

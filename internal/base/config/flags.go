@@ -14,15 +14,11 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// This file parses command lines with pflag, and explains errors in them:
-//
-//	fs := pflag.NewFlagSet("pontoon", pflag.ContinueOnError)
-//	err := config.ParseFlags(fs, os.Args[1:])
-//
-// The server and the commands share it, so that both accept the same spellings and return the same errors.
+// This file parses command lines with pflag, and explains errors in them. The server and the commands share most of it,
+// so that both accept the same spellings and return the same errors.
 
-// ParseFlags parses the arguments of a program that takes only flags. It prints nothing, not even for --help.
-func ParseFlags(fs *pflag.FlagSet, args []string) error {
+// parseFlags parses the arguments of a program that takes only flags. It prints nothing, not even for --help.
+func parseFlags(fs *pflag.FlagSet, args []string) error {
 	fs.SetInterspersed(false)
 	fs.Usage = func() {}
 	if err := fs.Parse(DoubleDash(fs, args)); err != nil {
@@ -69,7 +65,7 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		var names []string
 		fs.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 		text := "unknown flag --" + unknown.GetSpecifiedName()
-		if closest := Closest(unknown.GetSpecifiedName(), names); closest != "" {
+		if closest := closestWord(unknown.GetSpecifiedName(), names); closest != "" {
 			text += "; did you mean --" + closest + "?"
 		} else if letters := unknown.GetSpecifiedShortnames(); letters != "" { // such as a negative number
 			text = "unknown flag -" + letters
@@ -122,9 +118,9 @@ func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 	return nil
 }
 
-// Closest returns the word that is most similar to name, and the shortest one if there are several. It returns "" if no
-// word is similar. words must not be empty.
-func Closest(name string, words []string) string {
+// closestWord returns the word that is most similar to name, and the shortest one if there are several. It returns ""
+// if no word is similar. words must not be empty.
+func closestWord(name string, words []string) string {
 	distance := func(word string) int {
 		d := levenshtein.ComputeDistance(name, word)
 		if extends(word, name) || extends(name, word) { // such as data for data-dir

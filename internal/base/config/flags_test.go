@@ -40,7 +40,7 @@ func TestParseFlags(t *testing.T) {
 		"---id 1": "bad flag syntax: ---id",
 	} {
 		got := ""
-		if err := ParseFlags(testFlags(), strings.Fields(args)); err != nil {
+		if err := parseFlags(testFlags(), strings.Fields(args)); err != nil {
 			got = err.Error()
 			if want == "" {
 				t.Errorf("%q: the error is %q, want none", args, got)
@@ -63,7 +63,7 @@ func TestSetFromVariable(t *testing.T) {
 		}
 	}
 	fs := testFlags()
-	if err := ParseFlags(fs, []string{"--id", "2"}); err != nil {
+	if err := parseFlags(fs, []string{"--id", "2"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(SetFromVariable(fs, "id", "x"), SetFromVariable(fs, "data-dir", "d")); err != nil {
@@ -104,7 +104,7 @@ func TestClosest(t *testing.T) {
 		"jion":    "join",
 		"verbose": "",
 	} {
-		if got := Closest(word, words); got != want {
+		if got := closestWord(word, words); got != want {
 			t.Errorf("%s: %s, want %s", word, got, want)
 		}
 	}

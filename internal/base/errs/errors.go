@@ -17,153 +17,155 @@ import (
 
 var (
 	// Keys, values and transactions.
-	KeyNotFound = New(api.CodeKeyNotFound, "Key not found", "the key does not exist",
+	KeyNotFound = notApplied(api.CodeKeyNotFound, "Key not found", "the key does not exist",
 		"create it with PUT")
-	EmptyKey = New(api.CodeBadRequest, "Empty key", "the key is empty",
+	EmptyKey = notApplied(api.CodeBadRequest, "Empty key", "the key is empty",
 		"add a key after the slash: /my-key or /v1/kv/my-key; GET /v1/kv lists all keys")
-	KeyTooLong = New(api.CodeKeyTooLong, "Key too long", "the key is longer than the limit",
+	KeyTooLong = notApplied(api.CodeKeyTooLong, "Key too long", "the key is longer than the limit",
 		"use a shorter key; the limit applies to the bytes after percent-decoding")
-	TooLarge = New(api.CodeTooLarge, "Body too large", "the value is larger than the limit",
+	TooLarge = notApplied(api.CodeTooLarge, "Body too large", "the value is larger than the limit",
 		"split the value into several keys, or raise --max-value-bytes on every member")
-	Precondition = New(api.CodePreconditionFailed, "Precondition failed", "the precondition does not hold",
+	Precondition = notApplied(api.CodePreconditionFailed, "Precondition failed", "the precondition does not hold",
 		"read the key again, then retry with the current ETag")
-	LeaseExists = New(api.CodeBadRequest, "Lease exists", "a lease with this ID already exists",
+	LeaseExists = notApplied(api.CodeBadRequest, "Lease exists", "a lease with this ID already exists",
 		"choose another ID, or let the cluster assign one")
-	LeaseNotFound = New(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
+	LeaseNotFound = notApplied(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
 		"it has expired, was deleted, never existed, or belongs to another token; create a new one with POST /v1/leases")
-	ReadsTooMuch = New(api.CodeTooLarge, "Transaction reads too much",
+	ReadsTooMuch = notApplied(api.CodeTooLarge, "Transaction reads too much",
 		"the transaction reads more than 10,000 keys or 4 MiB (256 KiB with an Idempotency-Key)",
 		"set lower limits for its gets, or read the keys in pages outside the transaction")
-	ExceedsMemory = New(api.CodeTooLarge, "Request too large", "the request exceeds the per-request memory limit",
+	ExceedsMemory = notApplied(api.CodeTooLarge, "Request too large", "the request exceeds the per-request memory limit",
 		"send smaller requests, or give the member more memory")
 
 	// Revisions and watches.
-	Compacted = New(api.CodeRevisionCompacted, "Not in the history", "the revision is no longer in the history",
+	Compacted = notApplied(api.CodeRevisionCompacted, "Not in the history", "the revision is no longer in the history",
 		"read the current data instead, and continue from its revision; a watch with initial=true does both")
-	FutureRevision = New(api.CodeFutureRevision, "Future revision", "the store has not reached the revision",
+	FutureRevision = notApplied(api.CodeFutureRevision, "Future revision", "the store has not reached the revision",
 		"use a revision from an earlier response of this cluster; min_revision=N waits for one")
-	TooManyWatches = New(api.CodeOverloaded, "Too many watches", "too many watches are open on this member",
+	TooManyWatches = notApplied(api.CodeOverloaded, "Too many watches", "too many watches are open on this member",
 		"use another member, or watch several keys and prefixes in one request")
 
 	// Retries.
-	IdempotencyMismatch = New(api.CodeIdempotencyMismatch, "Idempotency key reused",
+	IdempotencyMismatch = notApplied(api.CodeIdempotencyMismatch, "Idempotency key reused",
 		"the idempotency key was used for a different request",
 		"use a new Idempotency-Key for every new request, and the same one only to retry a request unchanged")
-	IdempotencyExpired = New(api.CodeIdempotencyExpired, "Idempotency key expired",
+	IdempotencyExpired = notApplied(api.CodeIdempotencyExpired, "Idempotency key expired",
 		"a request with this idempotency key has completed, but its result is no longer stored",
 		"this retry had no effect; the original request with this key completed long ago: "+
 			"read what it changed before you send the request with a new key")
-	TooManyIdempotencyKeys = New(api.CodeOverloaded, "Too many idempotency keys",
+	TooManyIdempotencyKeys = notApplied(api.CodeOverloaded, "Too many idempotency keys",
 		"too many results are stored for idempotency keys",
 		"retry with exponential backoff; stored results expire")
 
 	// Members.
-	MemberExists = New(api.CodeMemberExists, "Member exists",
+	MemberExists = notApplied(api.CodeMemberExists, "Member exists",
 		"the member ID or URL is already in use, or the ID was removed and cannot be reused",
 		"GET /v1/members lists the members; if the ID belonged to a removed member, choose another")
-	MemberNotFound = New(api.CodeMemberNotFound, "Member not found", "no member has this ID",
+	MemberNotFound = notApplied(api.CodeMemberNotFound, "Member not found", "no member has this ID",
 		"GET /v1/members lists the IDs")
 	MemberUnreachable = unknown(api.CodeMemberSilent, "Member unreachable", "the member is not responding",
 		"it may be down, or disconnected from this member; GET /v1/status shows the last contact")
-	MembershipInProgress = New(api.CodeMembershipInProgress, "Membership change in progress",
+	MembershipInProgress = notApplied(api.CodeMembershipInProgress, "Membership change in progress",
 		"another membership change is in progress",
 		"retry when the other change is complete; GET /v1/members shows the current members")
-	QuorumAtRisk = New(api.CodeQuorumAtRisk, "Quorum at risk",
+	QuorumAtRisk = notApplied(api.CodeQuorumAtRisk, "Quorum at risk",
 		"the remaining live members would not form a quorum",
 		"restart the stopped members first (GET /v1/status shows which members are active); "+
 			"to remove a member anyway, use ?force=true")
-	LastVoter = New(api.CodeQuorumAtRisk, "Quorum at risk", "the only voter cannot be removed",
+	LastVoter = notApplied(api.CodeQuorumAtRisk, "Quorum at risk", "the only voter cannot be removed",
 		"add another member first and wait until it is a voter; to shut down the cluster, stop this process")
-	LearnerBehind = New(api.CodePreconditionFailed, "Learner behind", "the learner has not caught up yet",
+	LearnerBehind = notApplied(api.CodePreconditionFailed, "Learner behind", "the learner has not caught up yet",
 		"retry when the learner has caught up; GET /v1/status of the leader shows the progress of each member")
-	TransferRefused = New(api.CodeTransferRefused, "Transfer refused",
+	TransferRefused = notApplied(api.CodeTransferRefused, "Transfer refused",
 		"leadership cannot be transferred to this member",
 		"choose a voter that is active and has caught up; GET /v1/status of the leader shows them")
 	TransferTimeout = unknown(api.CodeTransferTimeout, "Transfer timed out", "leadership was not transferred in time",
 		"GET /v1/status shows the current leader; retry if that is not the member you want")
 
 	// The data or the condition of the member and its cluster.
-	NoLeader = New(api.CodeNoLeader, "No leader", "the cluster has no known leader",
+	NoLeader = notApplied(api.CodeNoLeader, "No leader", "the cluster has no known leader",
 		"retry shortly; if this persists, check that a majority of the members is running and connected "+
 			"(GET /v1/status); if they are lost for good, see pontoon recover --help")
-	NoCluster = New(api.CodeNoLeader, "No cluster yet", "this member has not joined a cluster yet",
+	NoCluster = notApplied(api.CodeNoLeader, "No cluster yet", "this member has not joined a cluster yet",
 		"this member can process requests when it has joined a cluster")
-	NewCluster = New(api.CodeNoLeader, "New cluster", "the members of the new cluster have not announced their versions yet",
+	NewCluster = notApplied(api.CodeNoLeader, "New cluster",
+		"the members of the new cluster have not announced their versions yet",
 		"retry shortly; if this persists, start the members that are down")
-	NoState = New(api.CodeNoLeader, "No data yet", "this member has no data yet",
+	NoState = notApplied(api.CodeNoLeader, "No data yet", "this member has no data yet",
 		"retry on another member; this one is waiting for the data from the leader")
-	StateSuspect = New(api.CodeNoLeader, "Data not confirmed",
+	StateSuspect = notApplied(api.CodeNoLeader, "Data not confirmed",
 		"members disagree about the data, and no majority has confirmed a version yet",
 		"retry shortly; if this persists, start the members that are down, "+
 			"or restart the running ones, one at a time: each rebuilds its data")
-	Diverged = New(api.CodeStopping, "Data diverged", "the data of this member differs from that of the other members",
+	Diverged = notApplied(api.CodeStopping, "Data diverged", "the data of this member differs from that of the other members",
 		"retry on another member; this member's log explains what to do")
-	Outdated = New(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
+	Outdated = notApplied(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
 		"retry on another member; if this persists, check this member's connection to the leader")
-	DiskHangs = New(api.CodeUnavailable, "Member unavailable", "this member's disk is hung",
+	DiskHangs = notApplied(api.CodeUnavailable, "Member unavailable", "this member's disk is hung",
 		"retry on another member; if this persists, check this member's system log")
-	MemberFull = New(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
+	MemberFull = notApplied(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
 		"retry on another member; run pontoon status for details")
-	Stopping = New(api.CodeStopping, "Stopping", "this member is shutting down",
+	Stopping = notApplied(api.CodeStopping, "Stopping", "this member is shutting down",
 		"retry on another member, or when this one is back")
-	Overloaded = New(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",
+	Overloaded = notApplied(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",
 		"retry with exponential backoff, or distribute the load across the members")
-	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk is nearly full",
+	DiskLow = notApplied(api.CodeDiskLow, "Disk low", "the disk is nearly full",
 		"free some disk space on the members that pontoon status reports; "+
 			"reads and a limited number of deletes still work, and writes resume automatically")
-	VolumeTooSmall = New(api.CodeDiskLow, "Volume too small", "the volume is too small for more data",
+	VolumeTooSmall = notApplied(api.CodeDiskLow, "Volume too small", "the volume is too small for more data",
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+
 			"or enlarge the members' volumes; reads and deletes still work")
-	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
+	MemoryLow = notApplied(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+
 			"or raise --max-data-bytes on all members; reads and deletes still work")
-	BackupAborted = New(api.CodeMemoryLow, "Backup aborted",
+	BackupAborted = notApplied(api.CodeMemoryLow, "Backup aborted",
 		"memory is low, and keeping old values for the backup would have caused writes to be rejected",
 		"retry when there are fewer writes, or give the member more memory")
-	QuotaExceeded = New(api.CodeQuotaExceeded, "Quota exceeded", "the token has reached its quota",
+	QuotaExceeded = notApplied(api.CodeQuotaExceeded, "Quota exceeded", "the token has reached its quota",
 		"delete keys under its prefixes, or ask an administrator to raise the quota (POST /v1/tokens/NAME); "+
 			"reads and deletes still work")
 
 	// Access.
-	Unauthenticated = New(api.CodeUnauthenticated, "Unauthenticated", "the request is not authenticated",
+	Unauthenticated = notApplied(api.CodeUnauthenticated, "Unauthenticated", "the request is not authenticated",
 		"send a token in the header Authorization: Bearer; pontoon token prints the root token")
-	Forbidden = New(api.CodeForbidden, "Forbidden", "the token lacks the right",
+	Forbidden = notApplied(api.CodeForbidden, "Forbidden", "the token lacks the right",
 		"GET /v1/whoami shows the rights of this token; "+
 			"use another one, or ask an administrator for the right (POST /v1/tokens/NAME)")
-	Unprotected = New(api.CodeBadRequest, "Authentication would be lost",
+	Unprotected = notApplied(api.CodeBadRequest, "Authentication would be lost",
 		"the source required authentication, but this cluster would serve the keys to everyone",
 		"enable authentication first (--secret-file without --insecure, a first token, or etcdctl auth enable) "+
 			"and do not let the token anonymous read all keys, "+
 			"or accept this with allow_anonymous=true")
-	TokenExists = New(api.CodeTokenExists, "Token exists", "a token with this name already exists",
+	TokenExists = notApplied(api.CodeTokenExists, "Token exists", "a token with this name already exists",
 		"choose another name, or change the existing token (POST /v1/tokens/NAME)")
-	TokenNotFound = New(api.CodeTokenNotFound, "Token not found", "no token has this name",
+	TokenNotFound = notApplied(api.CodeTokenNotFound, "Token not found", "no token has this name",
 		"GET /v1/tokens lists all tokens")
-	TooManyTokens = New(api.CodeBadRequest, "Too many tokens", "the cluster has reached its limit of 10,000 tokens or 12 MiB of tokens",
+	TooManyTokens = notApplied(api.CodeBadRequest, "Too many tokens",
+		"the cluster has reached its limit of 10,000 tokens or 12 MiB of tokens",
 		"delete unused tokens (GET /v1/tokens)")
-	HostNotAllowed = New(api.CodeHostNotAllowed, "Host not allowed", "host name not allowed",
+	HostNotAllowed = notApplied(api.CodeHostNotAllowed, "Host not allowed", "host name not allowed",
 		"use the member's IP address, or start the member with --allowed-hosts")
-	CrossOrigin = New(api.CodeCrossOrigin, "Cross-origin request refused",
+	CrossOrigin = notApplied(api.CodeCrossOrigin, "Cross-origin request refused",
 		"the request was sent by a web page from another origin",
 		"send changes from a program, or from a page that this member serves; a proxy in between must forward Host")
 
 	// Requests.
-	BadRequest = New(api.CodeBadRequest, "Bad request", "the request is malformed",
+	BadRequest = notApplied(api.CodeBadRequest, "Bad request", "the request is malformed",
 		"fix the request, then retry; /v1/openapi.json describes every call")
-	Unsupported = New(api.CodeUnsupported, "Unsupported", "this member does not support the request",
+	Unsupported = notApplied(api.CodeUnsupported, "Unsupported", "this member does not support the request",
 		"retry when all members have been upgraded")
-	PathNotFound = New(api.CodePathNotFound, "Path not found", "no such path",
+	PathNotFound = notApplied(api.CodePathNotFound, "Path not found", "no such path",
 		"a key with this name is at /v1/kv/NAME")
-	AmbiguousPath = New(api.CodeAmbiguousPath, "Ambiguous path", "the path may mean a key or a member",
+	AmbiguousPath = notApplied(api.CodeAmbiguousPath, "Ambiguous path", "the path may mean a key or a member",
 		"a key is at /v1/kv/NAME, and a member at /v1/members/ID")
-	MethodNotAllowed = New(api.CodeMethodNotAllowed, "Method not allowed", "method not allowed for this path",
+	MethodNotAllowed = notApplied(api.CodeMethodNotAllowed, "Method not allowed", "method not allowed for this path",
 		"use one of the allowed methods; /v1/openapi.json describes every call")
-	Incomplete = New(api.CodeIncomplete, "Incomplete backup", "the backup is incomplete",
+	Incomplete = notApplied(api.CodeIncomplete, "Incomplete backup", "the backup is incomplete",
 		"send a backup that ends with the line {\"end\":true,…}; "+
 			"the keys that arrived have been written, unless the import was atomic")
 
 	// Time.
-	NotProposed = New(api.CodeOverloaded, "Timed out while queued",
+	NotProposed = notApplied(api.CodeOverloaded, "Timed out while queued",
 		"the deadline passed before the request could be proposed",
 		"allow more time with ?timeout=, or retry later")
 	ReadTimeout = unknown(api.CodeCommitTimeout, "Timed out", "the data could not be read in time",
@@ -222,8 +224,9 @@ var all []error
 // All returns all declared errors, for tests.
 func All() []error { return all }
 
-// New declares an error. A function that returns it guarantees that the request did not and will never change anything.
-func New(code api.Code, title, text, hint string) error {
+// notApplied declares an error. A function that returns it guarantees that the request did not and will never change
+// anything.
+func notApplied(code api.Code, title, text, hint string) error {
 	return declare(code, api.OutcomeNotApplied, title, text, hint)
 }
 

@@ -30,7 +30,7 @@ func newPipe(t *testing.T) (r, w *os.File) {
 func stalled(t *testing.T) (*Log, *os.File, int) {
 	t.Helper()
 	r, w := newPipe(t)
-	log := New(w, "json", zap.InfoLevel, 7)
+	log := newLog(w, "json", zap.InfoLevel, 7)
 	const lines = 3000
 	for i := range lines {
 		log.Info(strings.Repeat("x", 1000), zap.Int("i", i)) // the test hangs here if this blocks
@@ -84,7 +84,7 @@ func TestLogNeverBlocks(t *testing.T) {
 // Loggers that were derived before the member got a new ID also use that ID.
 func TestSetMember(t *testing.T) {
 	r, w := newPipe(t)
-	log := New(w, "json", zap.InfoLevel, 2)
+	log := newLog(w, "json", zap.InfoLevel, 2)
 	derived, lines := log.Named("part").With(zap.Int("i", 1)), json.NewDecoder(r)
 	for _, want := range []uint64{2, 4} {
 		derived.Info("event")

@@ -24,14 +24,14 @@ type Received struct {
 }
 
 // NewInbox returns an inbox for up to maxMessages messages with a total size of maxBytes, as
-// calculated by MessageBytes.
+// calculated by messageBytes.
 func NewInbox(maxMessages int, maxBytes int64) *Inbox {
 	return &Inbox{C: make(chan Received, maxMessages), maxBytes: maxBytes}
 }
 
 // Put reports whether there was space for m. It never blocks.
 func (in *Inbox) Put(m *raftpb.Message) bool {
-	r := Received{m: m, bytes: MessageBytes(m)}
+	r := Received{m: m, bytes: messageBytes(m)}
 	if in.bytes.Add(r.bytes) <= in.maxBytes {
 		select {
 		case in.C <- r:
@@ -52,8 +52,8 @@ func (in *Inbox) Take(r Received) *raftpb.Message {
 // messageObject is the size in bytes of Go's objects for a Message and its fields.
 const messageObject = 384
 
-// MessageBytes returns the size of a message in memory: its encoded size, which includes unknown
+// messageBytes returns the size of a message in memory: its encoded size, which includes unknown
 // fields, and Go's objects.
-func MessageBytes(m *raftpb.Message) int64 {
+func messageBytes(m *raftpb.Message) int64 {
 	return int64(messageObject + len(m.GetEntries())*messages.EntryObject + proto.Size(m))
 }

@@ -23,7 +23,7 @@ func TestInboxIsBounded(t *testing.T) {
 	for len(b.C) > 0 {
 		b.Take(<-b.C)
 	}
-	if b.bytes.Load() != 0 || !b.Put(big()) || b.bytes.Load() != MessageBytes(big()) {
+	if b.bytes.Load() != 0 || !b.Put(big()) || b.bytes.Load() != messageBytes(big()) {
 		t.Fatalf("%d bytes are in use with one queued message", b.bytes.Load())
 	}
 	b.Take(<-b.C)
