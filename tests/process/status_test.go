@@ -65,3 +65,16 @@ func TestProcessStatusReportsReload(t *testing.T) {
 	harness.Must(t, os.Rename(file+".moved", file))
 	poll.Until(t, "the end of the problem", func() bool { return !strings.Contains(problems(), "certificates") })
 }
+
+// pontoon status names the member whose flags differ, and the one whose limit applies even after it has stopped.
+func TestProcessStatusComparesMembers(t *testing.T) {
+	t.Parallel()
+	s := harness.NewCluster(t, 3)
+	s.Spawn(3, "--heartbeat", "150ms", "--listen-etcd=", "--max-data-bytes", "4MiB")
+	s.Start(1, 2)
+	waitForVerdict(s, 0, "Advice: +member 3: --heartbeat is 150ms, but .*member 3: --listen-etcd is not set.*"+
+		"member 3 limits all members to 4 MiB")
+	poll.Until(t, "member 1 to know the limit", func() bool { return s.Procs[1].Metric("pontoon_max_data_bytes") == 4<<20 })
+	s.Kill(3)
+	waitForVerdict(s, 3, "member 3 probably limits all members to 4 MiB")
+}

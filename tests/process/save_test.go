@@ -13,23 +13,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
-
-// pontoon status names the member whose flags differ, and the one whose limit applies even after it has stopped.
-func TestProcessStatusComparesMembers(t *testing.T) {
-	t.Parallel()
-	s := harness.NewCluster(t, 3)
-	s.Spawn(3, "--heartbeat", "150ms", "--listen-etcd=", "--max-data-bytes", "4MiB")
-	s.Start(1, 2)
-	waitForVerdict(s, 0, "Advice: +member 3: --heartbeat is 150ms, but .*member 3: --listen-etcd is not set.*"+
-		"member 3 limits all members to 4 MiB")
-	poll.Until(t, "member 1 to know the limit", func() bool { return s.Procs[1].Metric("pontoon_max_data_bytes") == 4<<20 })
-	s.Kill(3)
-	waitForVerdict(s, 3, "member 3 probably limits all members to 4 MiB")
-}
 
 // saveSnapshot returns a snapshot of member 1 in etcd's format.
 func saveSnapshot(t *testing.T, s *harness.Cluster) string {
@@ -46,6 +32,7 @@ func saveSnapshot(t *testing.T, s *harness.Cluster) string {
 	return string(content)
 }
 
+// An operator can save the data of a member that has no majority.
 func TestProcessSaveWithoutMajority(t *testing.T) {
 	t.Parallel()
 	s := harness.StartCluster(t, 3, "--request-timeout", "2s")
