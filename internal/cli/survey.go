@@ -203,8 +203,8 @@ func (s survey) withProblems() (names []string) {
 	return names
 }
 
-// mostAdvanced returns the status of the member that has applied the most entries, unless its data is wrong. The history
-// is replicated, so that member knows best how far back undo reaches.
+// mostAdvanced returns the status of the member that has applied the most entries, ignoring members whose data is
+// wrong. The history is replicated, so that member knows best how far back undo reaches.
 func (s survey) mostAdvanced() api.Status {
 	var best api.Status
 	for _, status := range s.statuses() {

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// This file parses command lines with pflag, and explains errors in them. The server and the commands share most of it,
-// so that both accept the same spellings and return the same errors.
+// This file parses command lines with pflag, and explains errors in them. The server and the commands share most of
+// this code, so that both accept the same spellings and return the same errors.
 
 // parseFlags parses the arguments of a program that takes only flags. It prints nothing, not even for --help.
 func parseFlags(fs *pflag.FlagSet, args []string) error {

@@ -97,7 +97,8 @@ var (
 		"members disagree about the data, and no majority has confirmed a version yet",
 		"retry shortly; if this persists, start the members that are down, "+
 			"or restart the running ones, one at a time: each rebuilds its data")
-	Diverged = notApplied(api.CodeStopping, "Data diverged", "the data of this member differs from that of the other members",
+	Diverged = notApplied(api.CodeStopping, "Data diverged",
+		"the data of this member differs from that of the other members",
 		"retry on another member; this member's log explains what to do")
 	Outdated = notApplied(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
 		"retry on another member; if this persists, check this member's connection to the leader")
@@ -224,8 +225,8 @@ var all []error
 // All returns all declared errors, for tests.
 func All() []error { return all }
 
-// notApplied declares an error. A function that returns it guarantees that the request did not and will never change
-// anything.
+// notApplied declares an error. A function that returns such an error guarantees that the request has not changed
+// anything and never will.
 func notApplied(code api.Code, title, text, hint string) error {
 	return declare(code, api.OutcomeNotApplied, title, text, hint)
 }

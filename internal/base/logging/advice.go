@@ -12,8 +12,8 @@ import (
 // adviceFields are the fields that may contain advice. Other fields contain data, such as keys, and are never changed.
 var adviceFields = []string{"error", "hint", "reason"}
 
-// Reworded returns a logger that passes the message and the fields error, hint and reason through behavior.Reword. The
-// core of log must filter only by level, so apply Reworded before Sampled.
+// Reworded returns a logger that passes the message and the fields "error", "hint" and "reason" through
+// behavior.Reword. The core of log must filter only by level, so apply Reworded before Sampled.
 func Reworded(log *zap.Logger, behavior config.Behavior) *zap.Logger {
 	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return adviceCore{c, behavior} }))
 }

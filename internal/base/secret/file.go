@@ -10,7 +10,7 @@ import (
 	"sync"
 )
 
-// maxFileBytes is far more than any bundle of certificates needs.
+// maxFileBytes is far more than any certificate bundle needs.
 const maxFileBytes = 16 << 20
 
 // pipes holds what this process has read from pipes.
@@ -24,8 +24,8 @@ type pipe struct {
 	data []byte
 }
 
-// ReadFile returns the contents of a file with credentials, which must not exceed 16 MiB. Credentials are reloaded, but
-// a pipe can be read only once. So for anything other than a regular file, each call returns what the first one read.
+// ReadFile returns the contents of a credentials file, which must not exceed 16 MiB. Credentials are reloaded, but a
+// pipe can be read only once. So for anything other than a regular file, each call returns what the first call read.
 func ReadFile(name string) ([]byte, error) {
 	info, err := os.Stat(name)
 	if err != nil || info.Mode().IsRegular() {

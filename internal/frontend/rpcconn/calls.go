@@ -73,8 +73,8 @@ func (c *Conn) sentData(stream uint32, n int64) {
 	}
 }
 
-// Consumed subtracts a message of n bytes that the handler of a stream no longer needs. The frames that carried the
-// message are unknown, but each remaining frame has at least one byte.
+// Consumed subtracts a message of n bytes from a stream's memory, once the handler no longer needs the message. It is
+// not known which frames carried the message, but each remaining frame has at least one byte.
 func (c *Conn) Consumed(stream uint32, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -21,8 +21,8 @@ type Share struct {
 // exhausted reports whether the whole budget, and not only this share, has less than n bytes left.
 func (s Share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 
-// Reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting. If it fails, it returns the
-// error for the budget's limit.
+// Reserve reserves n bytes. If necessary, it waits for them until ctx ends, unless too many other callers are waiting.
+// If it fails, it returns the error for the budget's limit.
 func (p *Pool) Reserve(ctx context.Context, from Share, n int64) error {
 	if from.TryReserve(from.Principal, n) {
 		return nil

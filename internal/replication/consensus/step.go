@@ -13,7 +13,7 @@ import (
 // maxPendingMessages is the maximum number of messages held back from raft. More are dropped.
 const maxPendingMessages = 64
 
-// Step gives raft a peer's message that has passed Check and handshake.Handshake. The rules here need raft's own state.
+// Step gives raft a peer's message that has passed Check and the handshake. The rules here need raft's own state.
 func (r *Rules) Step(m *raftpb.Message) {
 	if m.GetFrom() == r.election.ignored {
 		return

@@ -54,7 +54,7 @@ func TestLostDataAdviceNamesEtcdctl(t *testing.T) {
 	}
 }
 
-// The commands in advice work with etcd's settings, which serve no membership changes through the HTTP API.
+// The suggested commands work with etcd's settings, under which the HTTP API does not accept membership changes.
 func TestMemberCommandsAsEtcd(t *testing.T) {
 	cfg, err := config.Parse([]string{"etcd", "--name", "a"}, nil)
 	must(t, err)

@@ -529,7 +529,7 @@ func TestSchemeDecidesWithEtcdSettings(t *testing.T) {
 		{ours, ours, "https", reached},
 		{ours, nil, "https", "does not use TLS, but its peer URL uses https"},
 		{ours, ours, "http", "requires TLS, but its peer URL uses http"},
-		{nil, nil, "https", "start it with --peer-cert-file"},
+		{nil, nil, "https", "start this member with --peer-cert-file"},
 		{ours, theirs, "https", "--peer-trusted-ca-file"},
 	} {
 		url := membership.WithScheme(c.scheme, listenAs(t, c.they))

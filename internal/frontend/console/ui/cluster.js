@@ -22,8 +22,8 @@ import {
 const cellsPerLog = 40;
 const scaleMargin = 1.2; // the cells cover this multiple of the largest lag, so that the shortest log fills some
 
-// columns describes the table of members. draw fills a cell, given the member's data from drawMembers. The header and
-// the cells of a column have its name in data-name, for the style sheet.
+// columns describes the table of members. draw fills a cell, given the member's data from drawMembers. A column's
+// header and cells have the column's name in data-name, for the style sheet.
 const columns = [
   {name: 'Member', newCell: newHeading, draw: drawHeading},
   {name: 'Log', headerID: 'scale', newCell: () => el('td', {className: 'log'}), draw: drawLog},
@@ -71,7 +71,7 @@ function drawMembers() {
       member,
       status: polls.get(member.id)?.status ?? {},
       leaderID: leader?.id,
-      lastIndex: lastIndexes.get(member.id), // undefined if it is unknown
+      lastIndex: lastIndexes.get(member.id), // undefined if the index is unknown
       scale,
     };
     for (const [i, column] of columns.entries()) column.draw(row.cells[i], data);
