@@ -429,6 +429,12 @@ func (s *server) logStarted() {
 	clients := s.cfg.ListenEtcd
 	advertised := cmp.Or(s.self.EtcdURLs...) // empty if the member listens only on sockets
 	try := "etcdctl put my-key hello --endpoints " + cmp.Or(advertised, clients)
+	if s.cfg.Secure() {
+		try += " --cacert CA_FILE"
+		if s.cfg.Clients.CA != "" { // the member requires a certificate
+			try += " --cert FILE --key FILE"
+		}
+	}
 	if here := s.self.ClientURL; here != "" {
 		clients = trimAddr(s.clientListener)
 		try = "curl -X PUT -d hello " + here + "/my-key"
