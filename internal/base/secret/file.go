@@ -20,6 +20,7 @@ var pipes struct {
 }
 
 type pipe struct {
+	name string
 	info os.FileInfo
 	data []byte
 }
@@ -28,22 +29,23 @@ type pipe struct {
 // pipe can be read only once. So for anything other than a regular file, each call returns what the first call read.
 func ReadFile(name string) ([]byte, error) {
 	info, err := os.Stat(name)
-	if err != nil || info.Mode().IsRegular() {
+	if err == nil && info.Mode().IsRegular() {
 		return readLimited(name)
 	}
 
 	pipes.Lock()
 	defer pipes.Unlock()
 	for _, p := range pipes.all {
-		if os.SameFile(p.info, info) {
+		wasDeleted := err != nil && p.name == name // scripts delete a named pipe once it has been read
+		if wasDeleted || os.SameFile(p.info, info) {
 			return slices.Clone(p.data), nil
 		}
 	}
 	data, err := readLimited(name)
-	if err != nil {
-		return nil, err
+	if err != nil || info == nil { // info is nil if the file has just been created
+		return data, err
 	}
-	pipes.all = append(pipes.all, pipe{info, slices.Clone(data)})
+	pipes.all = append(pipes.all, pipe{name, info, slices.Clone(data)})
 	return data, nil
 }
 

@@ -5,7 +5,9 @@ package secret
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -24,6 +26,21 @@ func TestReadFileRemembersPipes(t *testing.T) {
 			}
 		}
 		r.Close()
+	}
+}
+
+func TestReadRemembersDeletedPipe(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(name, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want := New()
+	go os.WriteFile(name, []byte(want), 0)
+	for _, state := range []string{"exists", "is deleted"} {
+		if got, err := Read(name); len(got) != 1 || got[0] != want {
+			t.Errorf("while the pipe %s, Read returned %q, %v; want %q", state, got, err, want)
+		}
+		os.Remove(name)
 	}
 }
 

@@ -43,11 +43,8 @@ func Read(file string) ([]Secret, error) {
 	if err != nil {
 		return nil, fmt.Errorf("secret file: %w", err)
 	}
-	info, err := os.Stat(file)
-	if err != nil {
-		return nil, fmt.Errorf("secret file: %w", err)
-	}
-	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
+	info, err := os.Stat(file) // fails only for a pipe that has been deleted since it was read
+	if err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
 		return nil, fmt.Errorf("secret file %s can be read by every user of this machine: chmod 600 %s", file, shell.Quote(file))
 	}
 	secrets, err := parse(bytes.NewReader(text))
