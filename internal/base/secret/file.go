@@ -19,6 +19,7 @@ var pipes struct {
 	all []pipe
 }
 
+// pipe is identified by both its name and its inode, because either can be reused.
 type pipe struct {
 	name string
 	info os.FileInfo
@@ -36,8 +37,8 @@ func ReadFile(name string) ([]byte, error) {
 	pipes.Lock()
 	defer pipes.Unlock()
 	for _, p := range pipes.all {
-		wasDeleted := err != nil && p.name == name // scripts delete a named pipe once it has been read
-		if wasDeleted || os.SameFile(p.info, info) {
+		wasDeleted := err != nil // scripts delete a named pipe once it has been read
+		if p.name == name && (wasDeleted || os.SameFile(p.info, info)) {
 			return slices.Clone(p.data), nil
 		}
 	}
