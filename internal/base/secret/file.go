@@ -2,65 +2,62 @@ package secret
 
 import (
 	"errors"
-	"fmt"
 	"io"
+	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 )
 
-// maxFileBytes is far more than any certificate bundle needs.
-const maxFileBytes = 16 << 20
+var (
+	pipeContents sync.Map   // by name, the last string that this process read from each pipe
+	readingPipe  sync.Mutex // without it, two readers could each get a part of the contents
+)
 
-// pipes holds what this process has read from pipes.
-var pipes struct {
-	sync.Mutex
-	all []pipe
-}
+// ReadFile returns the contents of a credentials file, which may be a pipe. Credentials are reloaded, but reading a
+// pipe empties it. So only the first call waits for a writer. Later calls return the previous contents, unless a writer
+// offers new ones.
+func ReadFile(name string) ([]byte, error) { return readFile(name, math.MaxInt64) }
 
-// pipe is identified by both its name and its inode, because either can be reused.
-type pipe struct {
-	name string
-	info os.FileInfo
-	data []byte
-}
-
-// ReadFile returns the contents of a credentials file, which must not exceed 16 MiB. Credentials are reloaded, but a
-// pipe can be read only once. So for anything other than a regular file, each call returns what the first call read.
-func ReadFile(name string) ([]byte, error) {
+// readFile is like ReadFile, but stops after limit bytes.
+func readFile(name string, limit int64) ([]byte, error) {
 	info, err := os.Stat(name)
 	if err == nil && info.Mode().IsRegular() {
-		return readLimited(name)
+		pipeContents.Delete(name)
+		return read(os.Open, name, limit)
 	}
 
-	pipes.Lock()
-	defer pipes.Unlock()
-	for _, p := range pipes.all {
-		wasDeleted := err != nil // scripts delete a named pipe once it has been read
-		if p.name == name && (wasDeleted || os.SameFile(p.info, info)) {
-			return slices.Clone(p.data), nil
-		}
+	readingPipe.Lock()
+	defer readingPipe.Unlock()
+	previous, wasRead := pipeContents.Load(name)
+	var data []byte
+	switch {
+	case !wasRead:
+		data, err = read(os.Open, name, limit)
+	case err == nil && info.Mode().Type() == fs.ModeNamedPipe: // a terminal is not read again
+		data, err = read(openWithoutWaiting, name, limit)
 	}
-	data, err := readLimited(name)
-	if err != nil || info == nil { // info is nil if the file has just been created
-		return data, err
+
+	// Scripts delete a named pipe once it has been read.
+	nothingNew := (err == nil && len(data) == 0) || errors.Is(err, fs.ErrNotExist)
+	if wasRead && nothingNew {
+		return []byte(previous.(string)), nil
 	}
-	pipes.all = append(pipes.all, pipe{name, info, slices.Clone(data)})
+	if err != nil {
+		return nil, err
+	}
+	pipeContents.Store(name, string(data))
 	return data, nil
 }
 
-func readLimited(name string) ([]byte, error) {
-	f, err := os.Open(name)
+func read(open func(string) (*os.File, error), name string, limit int64) ([]byte, error) {
+	f, err := open(name)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
-	if len(data) > maxFileBytes {
-		return nil, fmt.Errorf("%s is larger than %d MiB; check the path", name, maxFileBytes>>20)
-	}
-	return data, err
+	return io.ReadAll(io.LimitReader(f, limit))
 }
 
 // WriteFile replaces a file atomically. Only this user can read it: the new file has a random name until it is

@@ -25,6 +25,9 @@ import (
 // password, so it must be random: 32 hexadecimal digits are 128 bits.
 const minLength = 32
 
+// maxFileBytes is how much of a secret file is read.
+const maxFileBytes = 64 << 10
+
 // Secret is a line of a secret file.
 type Secret string
 
@@ -39,7 +42,7 @@ func New() Secret {
 // used to sign, and both are trusted. Empty lines and lines that start with # are ignored. Read
 // refuses a file that every user of the machine can read.
 func Read(file string) ([]Secret, error) {
-	text, err := ReadFile(file)
+	text, err := readFile(file, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("secret file: %w", err)
 	}
@@ -55,7 +58,7 @@ func Read(file string) ([]Secret, error) {
 }
 
 func parse(r io.Reader) (secrets []Secret, err error) {
-	lines := bufio.NewScanner(io.LimitReader(r, 64<<10))
+	lines := bufio.NewScanner(r)
 	for n := 1; lines.Scan(); n++ {
 		s := strings.TrimSpace(strings.TrimPrefix(lines.Text(), "\ufeff")) // editors on Windows add this byte order mark
 		switch {
