@@ -190,7 +190,7 @@ func TestProcessRemovedAsEtcd(t *testing.T) {
 		removed.Wait()
 		removed.WantLog(logging.Removed)
 	}
-	removed.WantLog("run etcdctl member add, and start it with --initial-cluster-state=existing and an empty --data-dir")
+	removed.WantLog("add it with etcdctl member add, then start it with --initial-cluster-state=existing and an empty --data-dir")
 	for _, m := range all[:2] {
 		if m.Logged(logging.Removed) {
 			t.Errorf("member %s has logged %q, want that only from the removed member", m.name, logging.Removed)

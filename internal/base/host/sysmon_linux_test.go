@@ -154,7 +154,7 @@ func TestReduceWakeupsFails(t *testing.T) {
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command("bash", "-c", "ulimit -Sn 100 && exec -a gone /proc/self/fd/3") // os.Args[0] leads nowhere either
+	cmd := exec.Command("bash", "-c", "ulimit -Sn 100 && exec -a gone /proc/self/fd/3") // os.Args[0] names a missing file
 	cmd.ExtraFiles = []*os.File{f}
 	r := run(t, cmd)
 	if !strings.Contains(r.Err, "execute") || r.Slow != 0 || r.Files < r.FilesMost-1 {

@@ -11,13 +11,13 @@ import (
 )
 
 var (
-	pipeContents sync.Map   // by name, the last string that this process read from each pipe
+	pipeContents sync.Map   // maps each pipe's name to the contents last read from it, as a string
 	readingPipe  sync.Mutex // without it, two readers could each get a part of the contents
 )
 
-// ReadFile returns the contents of a credentials file, which may be a pipe. Credentials are reloaded, but reading a
-// pipe empties it. So only the first call waits for a writer. Later calls return the previous contents, unless a writer
-// offers new ones.
+// ReadFile returns the contents of a credentials file, which may be a pipe. Reading a pipe empties it, so ReadFile
+// remembers the contents for later reloads. Only the first call waits for a writer to open the pipe. Later calls return
+// the previous contents, unless a writer sends new ones.
 func ReadFile(name string) ([]byte, error) { return readFile(name, math.MaxInt64) }
 
 // readFile is like ReadFile, but stops after limit bytes.

@@ -4,5 +4,5 @@ package secret
 
 import "os"
 
-// openWithoutWaiting needs no flag here, because only Unix waits for the writer of a pipe.
+// openWithoutWaiting calls os.Open, because opening a pipe waits for a writer only on Unix.
 func openWithoutWaiting(name string) (*os.File, error) { return os.Open(name) }

@@ -14,7 +14,7 @@ func openWithoutWaiting(name string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Reads must still wait for a slow writer. On macOS, Go does not do this for a nonblocking pipe.
+	// Reads must still wait for a slow writer. On macOS, Go does not wait for data on a nonblocking pipe.
 	if err := syscall.SetNonblock(int(f.Fd()), false); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}

@@ -60,7 +60,7 @@ func TestReadFileReloadsPipe(t *testing.T) {
 	checkContents(t, name, "after that writer has left", want)
 }
 
-// Otherwise, a secret that has been replaced could come back.
+// Once a regular file replaces a pipe, ReadFile must forget the pipe's contents, or an old secret could come back.
 func TestReadFileForgetsReplacedPipe(t *testing.T) {
 	name := newPipe(t, "old")
 	if err := WriteFile(name, []byte("new")); err != nil {
