@@ -44,12 +44,7 @@ func TestSecurityGuide(t *testing.T) {
 		return strings.Contains(s.operator.run("cat 10.0.0.*/var/log/pontoon/audit.log"), "web")
 	})
 
-	for i, step := range s.section("security", "Rotate the secret") {
-		s.do(step)
-		for _, p := range s.Procs {
-			poll.Until(t, "the end of the step", func() bool { return strings.Count(p.Stderr(), "credentials have changed") > i })
-		}
-	}
+	s.rotateSecret()
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 
 	s.issueCertificates("root")
@@ -57,6 +52,17 @@ func TestSecurityGuide(t *testing.T) {
 	s.do("export PONTOON_SERVER_CA=own.pem; pontoon get web/greeting # → hello")
 	s.runOnEach(s.section("security", "Accept certificates from your authority")[0])
 	s.do("curl --cacert own.pem --cert member.pem --key member.key https://10.0.0.1:9121/web/greeting # → hello")
+}
+
+// rotateSecret follows the steps for rotating the secret, and waits for all members after each one.
+func (s *machines) rotateSecret() {
+	s.T.Helper()
+	for i, step := range s.section("security", "Rotate the secret") {
+		s.do(step)
+		for _, p := range s.Procs {
+			poll.Until(s.T, "the end of the step", func() bool { return strings.Count(p.Stderr(), "credentials have changed") > i })
+		}
+	}
 }
 
 // issueCertificates creates the authority own.pem, and a certificate that is valid for the first three machines and for

@@ -263,15 +263,21 @@ func (s *machines) run(texts ...string) {
 	}
 }
 
-// section returns the shell blocks between a heading of a page and the next heading, except those that are not run.
-func (s *machines) section(page, heading string) (texts []string) {
-	s.T.Helper()
-	_, text, found := strings.Cut(harness.ReadFile(s.T, "../../docs/"+page+".md"), "# "+heading+"\n")
+// sectionText returns the text between a heading of a page and the next heading.
+func sectionText(t *testing.T, page, heading string) string {
+	t.Helper()
+	_, text, found := strings.Cut(harness.ReadFile(t, "../../docs/"+page+".md"), "# "+heading+"\n")
 	if !found {
-		s.T.Fatalf("docs/%s.md has no heading %q", page, heading)
+		t.Fatalf("docs/%s.md has no heading %q", page, heading)
 	}
 	text, _, _ = strings.Cut(text, "\n##")
-	for _, b := range readmeBlocks(s.T, text) {
+	return text
+}
+
+// section returns the shell blocks in a sectionText, except those that are not run.
+func (s *machines) section(page, heading string) (texts []string) {
+	s.T.Helper()
+	for _, b := range readmeBlocks(s.T, sectionText(s.T, page, heading)) {
 		if b.notRun == "" {
 			texts = append(texts, b.text)
 		}

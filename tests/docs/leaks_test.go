@@ -1,0 +1,287 @@
+//go:build long && linux
+
+package docs
+
+import (
+	"crypto/tls"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
+)
+
+const revokeHeading = "Revoke compromised credentials"
+
+// A leak is an attacker's possession of one kind of credential. Each cluster has the tokens web and admin, and the user
+// alice. All commands run in the operator's shell, with the functions in leakSetup.
+type leak struct {
+	name   string
+	row    string   // how the credential's row in the guide's table starts; empty for the example above the table
+	owner  string   // the token or user that NAME stands for in that row
+	steal  string   // commands that obtain the credential
+	probes []string // commands that use the credential; see checkAccess
+	admin  string   // the flags with which the attacker creates backDoors, if the credential allows that
+	hasKey bool     // whether the attacker has stolen.pem, a certificate and key for the third machine
+	ownCA  bool     // whether the members use certificates from the operator's authority
+}
+
+var leaks = []leak{
+	{
+		name:   "token",
+		steal:  "cp web.token stolen",
+		probes: []string{"with_token stolen"},
+	},
+	{
+		name:   "password",
+		row:    "a user's password",
+		owner:  "alice",
+		steal:  `log_in alice weak; sed 's/.*"token":"\([^"]*\).*/\1/' response > stolen`,
+		probes: []string{"log_in alice weak", "with_token stolen"},
+	},
+	{
+		name:   "client certificate",
+		row:    "a client certificate",
+		owner:  "web",
+		steal:  "pontoon ca issue web stolen",
+		probes: []string{"write --cert stolen"},
+	},
+	{
+		name:   "admin token",
+		row:    "credentials that can manage",
+		steal:  "cp admin.token stolen",
+		probes: []string{"with_token stolen"},
+		admin:  "--token $(cat stolen)",
+	},
+	{
+		name: "cluster secret",
+		row:  "the cluster secret",
+		// The holder of the secret can issue a certificate like the member's.
+		steal:  "pontoon token > stolen; pontoon ca issue root root.pem; pontoon ca issue web web.pem; " + stealKey,
+		probes: []string{"with_token stolen", "write --cert root.pem", "write --cert web.pem", "as_peer"},
+		admin:  "--token $(cat stolen)",
+		hasKey: true,
+	},
+	{
+		name:   "data directory",
+		row:    "a data directory",
+		steal:  stealKey,
+		probes: []string{"as_peer", "log_in alice weak"},
+		admin:  "--token $(pontoon token)", // stands for the commands that a member can propose
+		hasKey: true,
+	},
+	{
+		name:   "own certificate",
+		row:    "the key of a member's or",
+		steal:  "cat member.pem member.key > stolen.pem",
+		probes: []string{"as_peer", "write --cert stolen.pem"},
+		admin:  "--token $(pontoon token)",
+		hasKey: true,
+		ownCA:  true,
+	},
+	{
+		name:   "backup",
+		row:    "a backup",
+		steal:  `pontoon backup - | grep '"token":"alice"'`,
+		probes: []string{"log_in alice weak"}, // guessed from its hash
+	},
+}
+
+const stealKey = "cp 10.0.0.3/var/lib/pontoon/tls/member.pem stolen.pem"
+
+const leakSetup = `
+	pontoon token create admin --write '' --cluster --tokens > admin.token
+	alias etcdctl='etcdctl --command-timeout 1m --endpoints 10.0.0.1:2379 --cacert ca.pem --user root:$(pontoon token)'
+	etcdctl role add writer; etcdctl role grant-permission writer --prefix readwrite web/
+	etcdctl user add alice:weak; etcdctl user grant-role alice writer
+
+	request() { command curl -sSk -m 20 -o response -w 'status %{http_code}' "$@" || true; }
+	write() { request -X PUT "$@" https://10.0.0.1:9121/web/forged; }
+	with_token() { write -H "Authorization: Bearer $(cat $1)"; }
+	log_in() { request -d "{\"name\":\"$1\",\"password\":\"$2\"}" https://10.0.0.1:2379/v3/auth/authenticate; }
+	as_peer() { request --cert stolen.pem https://10.0.0.1:12379/raft/probing; }`
+
+// backDoors are what an attacker with all rights can create, and the commands that use them.
+var backDoors = []struct{ create, probe string }{
+	{"attacker token create spare --write '' > spare", "with_token spare"},
+	{"attacker token update web --new-secret --overlap 8760h > second", "with_token second"},
+	{"attacker token create anonymous --write web/", "write"},
+	{"etcdctl user add mallory:secret", "log_in mallory secret"},
+	{
+		"attacker members add --learner https://10.0.0.9:12379",
+		"pontoon members | grep -q 10.0.0.9 && echo status 200 || echo status 404",
+	},
+}
+
+// The steps for each kind of leaked credential end the attacker's access, including access that the attacker has added.
+func TestLeakedCredentials(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "etcdctl")
+	rows := harness.Submatches(`(?m)^\| (.*)$`, sectionText(t, "security", revokeHeading))[1:]
+	if len(rows) != len(leaks)-1 {
+		t.Errorf("the guide's table has %d rows, but this test covers %d", len(rows), len(leaks)-1)
+	}
+	for _, l := range leaks {
+		t.Run(l.name, func(t *testing.T) {
+			t.Parallel()
+			s := newMachines(t, 3)
+			s.run("go build", "cat > pontoon.env")
+			s.replace(1, 2, 3)
+			s.awaitHealthy(s.block("pontoon status"))
+			s.run("token create web")
+			s.do(leakSetup)
+			if l.ownCA {
+				s.useOwnAuthority()
+			}
+
+			s.do(l.steal)
+			if l.admin != "" {
+				s.do(`attacker() { env -u PONTOON_SECRET_FILE pontoon "$@" --ca ca.pem ` + l.admin + "; }")
+				for _, door := range backDoors {
+					s.do(door.create)
+					l.probes = append(l.probes, door.probe)
+				}
+			}
+			s.checkAccess(l, true)
+
+			if l.row == "" {
+				s.follow("security", revokeHeading)
+			} else {
+				row := harness.Submatches(`(?m)^\| `+l.row+`.*?\|(.*)$`, sectionText(t, "security", revokeHeading))
+				s.followAdvice(strings.ReplaceAll(strings.Join(row, ""), "NAME", l.owner))
+			}
+			s.checkAccess(l, false)
+			s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat admin.token)" https://10.0.0.2:9121/web/greeting # → hello`)
+		})
+	}
+}
+
+// useOwnAuthority restarts the members with the operator's certificates on all ports.
+func (s *machines) useOwnAuthority() {
+	s.T.Helper()
+	s.Kill(1, 2, 3)
+	s.issueCertificates("etc/pontoon")
+	s.runOnEach(`for file in CERT=/etc/pontoon/member.pem KEY=/etc/pontoon/member.key CA=/etc/pontoon/own.pem; do
+			printf 'PONTOON_%s\n' $file PEER_$file >> /etc/pontoon/env.local
+		done
+		echo PONTOON_CLIENT_CERT_AUTH=cn >> /etc/pontoon/env.local`)
+	s.start(1, 2, 3)
+	s.WaitReady(1, 2, 3)
+	s.do("cp own.pem ca.pem; export PONTOON_SERVER_CA=ca.pem")
+}
+
+// replaceAuthority follows the steps for replacing the operator's authority, for which the guide has no commands.
+func (s *machines) replaceAuthority() {
+	s.T.Helper()
+	s.issueCertificates("root")
+	for _, step := range []string{
+		"cat own.pem >> /etc/pontoon/own.pem",
+		"cp member.pem member.key /etc/pontoon/",
+		"cp own.pem /etc/pontoon/",
+	} {
+		s.runOnEach(step + "\nsystemctl restart pontoon")
+	}
+	s.do("cp own.pem ca.pem")
+}
+
+// followAdvice follows the links to procedures in a text, and runs its commands that revoke something, in order.
+func (s *machines) followAdvice(text string) {
+	s.T.Helper()
+	for _, step := range harness.Submatches("(\\]\\([^)]+\\)|`[^`]+`)", text) {
+		switch step = strings.Trim(step, "]()`"); {
+		case step == "#rotate-the-secret":
+			s.rotateSecret()
+		case step == "#replace-your-authority":
+			s.replaceAuthority()
+		case step == "#reset-all-tokens-and-passwords":
+			s.followAdvice(sectionText(s.T, "security", "Reset all tokens and passwords"))
+		case step == "#remove-unknown-members":
+			s.followAdvice(sectionText(s.T, "security", "Remove unknown members"))
+		case step == "runbook.md#replace-a-lost-machine":
+			s.Kill(3)
+			s.replace(3)
+		case strings.HasPrefix(step, "pontoon token delete "):
+			s.doForEach(step, "NAME", `$(pontoon token list | awk '$1 !~ /^(web|admin|alice)$/ { print $1 }')`)
+		case strings.HasPrefix(step, "pontoon token update "):
+			s.doForEach(step+" > NAME.token", "NAME", "web admin")
+		case strings.HasPrefix(step, "etcdctl user passwd "):
+			s.doForEach("echo strong | "+step+" --interactive=false", "NAME", "alice")
+		case strings.HasPrefix(step, "pontoon members remove "):
+			s.doForEach(step, "ID", `$(pontoon members | awk '!/10.0.0.[123]:/ { print $1 }')`)
+		}
+	}
+}
+
+// doForEach runs a command for each of the shell words, or once if the command does not contain the placeholder.
+func (s *machines) doForEach(command, placeholder, words string) {
+	s.T.Helper()
+	if strings.Contains(command, placeholder) {
+		command = "for word in " + words + "; do " + strings.ReplaceAll(command, placeholder, "$word") + "; done"
+	}
+	s.do(command)
+}
+
+// checkAccess checks whether the attacker has access. It repeats a probe until the probe is accepted with status 2xx,
+// or is rejected with status 4xx or a TLS alert, so that an outage does not count as a rejection.
+func (s *machines) checkAccess(l leak, want bool) {
+	s.T.Helper()
+	s.do("pontoon get web/greeting --endpoints 10.0.0.1:9121") // waits until the probed member has all changes
+	for _, probe := range l.probes {
+		var output string
+		has := func(text string) bool { return strings.Contains(output, text) }
+		poll.Until(s.T, "a result of "+probe, func() bool {
+			output = s.operator.run(probe)
+			return slices.ContainsFunc([]string{"status 2", "status 4", "alert"}, has)
+		})
+		if has("status 2") != want {
+			s.T.Errorf("%s prints %q, want access: %t", probe, output, want)
+		}
+	}
+	if !l.hasKey {
+		return
+	}
+
+	s.Procs[3].Stop()
+	for _, victim := range []struct{ name, port, command string }{
+		{"another member", "12379", ":"},
+		{"an application", "9121", "command curl --cacert ca.pem https://10.0.0.3:9121/web/greeting"},
+		{"the operator", "2379", "pontoon get web/greeting --endpoints https://10.0.0.3:2379"},
+	} {
+		if got := s.trustsImpostor(victim.port, victim.command); got != want {
+			s.T.Errorf("%s trusts a server with the leaked key: %t, want %t", victim.name, got, want)
+		}
+	}
+	s.runOn(3, "systemctl start pontoon")
+}
+
+// trustsImpostor serves TLS with stolen.pem on a port of the third machine while a command is running. It reports
+// whether the first client that checks the certificate accepts it.
+func (s *machines) trustsImpostor(port, command string) bool {
+	s.T.Helper()
+	file := filepath.Join(s.Dir, "stolen.pem")
+	pair, err := tls.LoadX509KeyPair(file, file)
+	harness.Must(s.T, err)
+	var listener net.Listener
+	s.Namespaces[2].Do(func() { listener, err = net.Listen("tcp", "10.0.0.3:"+port) })
+	harness.Must(s.T, err)
+	defer listener.Close()
+	deadline := time.Now().Add(poll.Timeout)
+	harness.Must(s.T, listener.(*net.TCPListener).SetDeadline(deadline))
+
+	s.do(command + " > /dev/null 2>&1 &")
+	defer s.do("kill $! 2> /dev/null || true; wait")
+	for {
+		conn, err := listener.Accept()
+		harness.Must(s.T, err)
+		harness.Must(s.T, conn.SetDeadline(deadline))
+		err = tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{pair}}).Handshake()
+		conn.Close()
+		if err == nil || strings.Contains(err.Error(), "tls: ") { // otherwise, the client has only closed the connection
+			return err == nil
+		}
+	}
+}
