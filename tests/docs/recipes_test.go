@@ -3,6 +3,7 @@
 package docs
 
 import (
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,7 +12,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The recipe for Git keeps every byte, can be repeated, and changes nothing if it cannot read the files.
+// The recipe for Git keeps every byte, can be repeated, and changes nothing if it cannot read the files. It reads
+// no files outside the directory.
 func TestGitRecipe(t *testing.T) {
 	t.Parallel()
 	page := harness.ReadFile(t, "../../docs/recipes.md")
@@ -19,17 +21,27 @@ func TestGitRecipe(t *testing.T) {
 	restore := harness.Submatches(`(?m)^(pontoon restore settings.*--yes)`, page)[0]
 	s := harness.StartCluster(t, 1)
 	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
-	work := t.TempDir()
-	for _, dir := range []string{"settings", "empty", "unreadable"} {
-		harness.Must(t, os.Mkdir(filepath.Join(work, dir), 0o700))
+	work, err := filepath.EvalSymlinks(t.TempDir())
+	harness.Must(t, err)
+	for _, dir := range []string{"settings", "empty", "unreadable", "links", "lines/a\n..", "private/keys"} {
+		harness.Must(t, os.MkdirAll(filepath.Join(work, dir), 0o700))
 	}
 	for _, v := range harness.AwkwardValues {
 		harness.WriteFile(t, work, "settings/"+v.Name, v.Bytes)
 	}
-	harness.WriteFile(t, work, "unreadable/a", "")
-	harness.Must(t, os.Symlink("missing", filepath.Join(work, "unreadable/b")))
+	for _, file := range []string{"unreadable/a", "token", "private/keys/token", "lines/a", "lines/a\n../token"} {
+		harness.WriteFile(t, work, file, "secret")
+	}
+	harness.Must(t, os.Symlink("../token", filepath.Join(work, "links/token")))
+	harness.Must(t, os.Symlink("private", filepath.Join(work, "link")))
+	socket, err := net.Listen("unix", filepath.Join(work, "unreadable/b")) // not even root can open it
+	harness.Must(t, err)
+	defer socket.Close()
 
-	for _, dir := range []string{"settings", "./settings/", work + "/settings", "empty", "unreadable", "missing"} {
+	for _, dir := range []string{
+		"settings", "./settings/", work + "/settings", "empty", "unreadable", "missing",
+		"links", "link", "link/.", "link/keys", "lines",
+	} {
 		script := pack + `pack "$0" > settings.ndjson; ` + restore
 		code := harness.Run(t, harness.Command(work, env, "sh", "-c", script, dir)).Wait()
 		if want := filepath.Base(dir) == "settings"; (code == 0) != want {
