@@ -59,6 +59,19 @@ func TestWatchCommandFails(t *testing.T) {
 	}
 }
 
+// A command has succeeded even if it leaves a service running that has inherited its unread input.
+func TestWatchCommandStartsService(t *testing.T) {
+	var stderr strings.Builder
+	const script = `exec 3<&0; while [ -d "$0" ]; do sleep 1; done > /dev/null 2>&1 &`
+	c := &call{Command: &cobra.Command{}, argv: []string{"sh", "-c", script, t.TempDir()}}
+	c.SetContext(t.Context())
+	c.SetErr(&stderr)
+	failed, err := c.runForChange("the list", "retrying", strings.Repeat("x", 2<<20))
+	if failed || err != nil {
+		t.Errorf("the command failed: %t, %v, %q; want success", failed, err, &stderr)
+	}
+}
+
 // watch --list repeats a failed command after a growing pause. A change ends the pause, and a success resets it.
 func TestWatchListRepeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
