@@ -38,6 +38,21 @@ func TestParseTime(t *testing.T) {
 	}
 }
 
+// A time of day with a zone is the latest such time, even if the date in that zone is not the local one.
+func TestParseTimeInOtherZone(t *testing.T) {
+	for _, test := range []struct{ now, text, want string }{
+		{"2030-01-12T17:30:00-08:00", "01:05Z", "2030-01-13T01:05:00Z"},
+		{"2030-01-12T17:30:00-08:00", "01:35Z", "2030-01-12T01:35:00Z"},
+		{"2030-01-12T01:00:00+09:00", "23:00Z", "2030-01-10T23:00:00Z"},
+	} {
+		now, _ := parseDateTime(test.now, time.UTC)
+		got, err := parseTime(test.text, now)
+		if err != nil || got.Format(time.RFC3339) != test.want {
+			t.Errorf("at %s, %s is parsed as %v, %v; want %s", test.now, test.text, got, err, test.want)
+		}
+	}
+}
+
 // Users can pass a time from the output to --to.
 func TestFormatTime(t *testing.T) {
 	for age, want := range map[time.Duration]string{

@@ -167,8 +167,10 @@ func TestConsoleUndoFromBackup(t *testing.T) {
 	b.waitForText("#undo-plan", "a backup has keys that are now missing")
 	b.waitFor(undoIsDisabled)
 	b.checkLegible()
+	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/app/later", "")
 	b.click("#undo-plan .candidate", "Use the backup of ")
-	b.waitForText("#undo-plan .warning", "Using the backup of ")
+	b.waitForText("#undo-plan .warning", "The history has later values")
+	b.waitForText("#undo-plan .warning + .warning", "Using the backup of ")
 	b.waitForText("#undo-plan", "Create 1 key")
 	b.checkLegible()
 

@@ -34,3 +34,24 @@ func TestExportBeforeFirstTick(t *testing.T) {
 		t.Errorf("the export has %d items, want 1:\n%s", end.Items, &b)
 	}
 }
+
+// An etcd snapshot can have a key whose lease is missing. That key never expires in etcd, so a restore must keep it.
+func TestExportWithMissingLease(t *testing.T) {
+	l := kv.NewLoader(0)
+	e := history.Event{Revision: 2, Entry: record.Entry{Key: "k", CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}}
+	if err := l.Add(&e); err != nil {
+		t.Fatal(err)
+	}
+	v, err := l.State(3).View(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b strings.Builder
+	if err := WriteExport(t.Context(), &b, v, false); err != nil {
+		t.Fatal(err)
+	}
+	line, err := NewReader(strings.NewReader(b.String()), Options{Limits: StoredLimits, Backup: true}).Next()
+	if err != nil || line.Key != "k" || line.Expired || line.Leased() {
+		t.Errorf("a restore reads %+v, %v; want the key k without a lease", line, err)
+	}
+}

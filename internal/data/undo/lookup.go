@@ -15,16 +15,39 @@ import (
 
 // This file finds the arguments for an undo when the user has selected only keys.
 
-// LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none.
-func (l *Log) LatestChange(to int64) (revision int64, err error) {
+// LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none. created
+// reports whether the first selected key of that revision was missing before. The key's create revision does not show
+// this, because one transaction can delete a key and write it again.
+func (l *Log) LatestChange(to int64) (revision int64, created bool, err error) {
 	err = l.backward(Range{Last: to}, func(r *history.Revision) bool {
 		keep(r, l.selects)
 		if len(r.Changes) > 0 {
 			revision = r.Number
+			created = r.Changes[0].Created()
 		}
 		return revision == 0
 	})
-	return revision, err
+	return revision, created, err
+}
+
+// HasLaterValues reports whether the history has a value that was written after a revision, without a lease, for any
+// selected key that is missing in base. It reads the whole history unless it finds one.
+func (l *Log) HasLaterValues(base *kv.View, revision int64) (found bool, err error) {
+	replacesLaterValue := func(c history.KeyChange) bool {
+		if !l.Keys.Has(c.Key) || c.Leased() {
+			return false
+		}
+		if _, exists := base.Get(c.Key); exists {
+			return false
+		}
+		before, _ := c.Before()
+		return before.ModRevision > revision && before.Lease == 0
+	}
+	err = l.backward(Range{Last: base.Revision()}, func(r *history.Revision) bool {
+		found = slices.ContainsFunc(r.Changes, replacesLaterValue)
+		return !found
+	})
+	return found, err
 }
 
 // shownCandidates is how many of the largest candidates are listed, and how many of the newest.

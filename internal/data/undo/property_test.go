@@ -18,12 +18,13 @@ import (
 // way. It also returns the author of each revision, starting with revision 1.
 func randomScript(random *rand.Rand) (script string, authors []string) {
 	folders := []string{"", "a/", "a/x/", "a/y/", "b/"}
+	operations := []string{"K=V", "K=V", "K=V", "-K", "-K", "K=V Kz=V", "-K Fn=V", "K=leased", "-F", "-F K=V"}
 	type habit struct{ author, folder, operation string }
 	draw := func() habit {
 		return habit{
 			author:    []string{"al", "al", "bo"}[random.IntN(3)],
 			folder:    folders[random.IntN(len(folders))],
-			operation: []string{"K=V", "K=V", "K=V", "-K", "-K", "K=V Kz=V", "-K Fn=V", "K=leased", "-F"}[random.IntN(9)],
+			operation: operations[random.IntN(len(operations))],
 		}
 	}
 	clients := []habit{draw(), draw(), draw()}
@@ -188,6 +189,32 @@ func TestRowsUndoWhatTheyShow(t *testing.T) {
 	}
 	if ranges < 100 {
 		t.Errorf("only %d rows had more revisions than keys", ranges)
+	}
+}
+
+// A key's latest change counts as its creation only if the key was missing before, not if its folder was replaced.
+func TestLatestChangeOfEachKey(t *testing.T) {
+	for seed := range effort.Pick[uint64](30, 1000) {
+		script, _ := randomScript(rand.New(rand.NewPCG(seed, 0)))
+		s := newState(t, script, seed%2 == 1)
+		l := newLog(s)
+		before := map[string]version{}
+		for r := int64(1); r <= s.Revision(); r++ {
+			after := contents(viewAt(t, s, r))
+			for key, now := range after {
+				if now.revision != r {
+					continue
+				}
+				_, existed := before[key]
+				l.Keys = Select([]string{key}, nil, nil)
+				revision, created, err := l.LatestChange(r)
+				if err != nil || revision != r || created == existed {
+					t.Fatalf("seed %d, key %s: LatestChange returns %d, %t, %v; want %d, %t\n%s",
+						seed, key, revision, created, err, r, !existed, script)
+				}
+			}
+			before = after
+		}
 	}
 }
 

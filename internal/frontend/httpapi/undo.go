@@ -104,7 +104,13 @@ func (u *undoCall) run() error {
 	if err != nil {
 		return err
 	}
-	return u.Run(source)
+	if err := u.Run(source); err != nil {
+		return err
+	}
+	if u.Plan.Backup != nil && u.Apply == nil {
+		u.warnOfLaterValues()
+	}
+	return nil
 }
 
 func (u *undoCall) warn(format string, args ...any) {

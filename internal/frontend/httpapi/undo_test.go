@@ -256,6 +256,16 @@ func TestUndoKey(t *testing.T) {
 		POST /v1/undo?key=new&delete
 		200 ~ "put":0,"deleted":1,
 	`)
+
+	replaceAll := []kv.TxnOp{{Op: kv.OpDeleteRange}, {Op: kv.OpPut, Key: "old", Value: []byte("wrong")}}
+	b.do(kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: replaceAll}})
+	runScenario(t, addr, b, `
+		POST /v1/undo?key=old
+		200 ~ "put":1,
+
+		GET /old
+		200 = better
+	`)
 }
 
 func TestUndoChange(t *testing.T) {

@@ -8,7 +8,9 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -290,6 +292,42 @@ func TestPlanWarnsOfDamagedBackup(t *testing.T) {
 	if got := planWarnings(t, h, "prefix=a/"); !strings.Contains(got, "revision 4 is damaged") {
 		t.Errorf("warnings %q", got)
 	}
+}
+
+// A plan from a backup warns only if the history has a later value of a selected key that is missing.
+func TestPlanWarnsOfLaterValues(t *testing.T) {
+	lock := kv.Command{Op: kv.OpPut, Key: "a/lock", TTL: time.Hour}
+	for _, test := range []struct {
+		name, prefix string
+		changes      []kv.Command
+		want         bool
+	}{
+		{"a key that the backup lacks", "a/", []kv.Command{del("a/2")}, true},
+		{"a newer value", "b/", []kv.Command{put("b/secret", "new"), del("b/secret")}, true},
+		{"the backup's value", "b/", []kv.Command{del("b/secret")}, false},
+		{"another folder", "b/", []kv.Command{del("a/2")}, false},
+		{"a key that is back", "a/", []kv.Command{del("a/2"), put("a/2", "")}, false},
+		{"a released lock", "a/", []kv.Command{lock, del(lock.Key)}, false},
+	} {
+		h, b, _ := newOldMistake(t)
+		b.do(test.changes...)
+		got := planWarnings(t, h, "revision=5&prefix="+test.prefix)
+		if strings.Contains(got, "The history has later values") != test.want {
+			t.Errorf("%s: the warnings are %q, want one about later values: %t", test.name, got, test.want)
+		}
+	}
+}
+
+// A plan succeeds even if no time is left to search the history.
+func TestPlanDoesNotWaitForSearch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, _, backups := newOldMistake(t)
+		backups.onOpen = sync.OnceFunc(func() { time.Sleep(time.Second - time.Nanosecond) })
+		const want = "did not finish"
+		if got := planWarnings(t, h, "revision=5&prefix=a/&timeout=1s"); !strings.Contains(got, want) {
+			t.Errorf("the warnings are %q, want %q", got, want)
+		}
+	})
 }
 
 func TestPlanWarnsOfShortHistory(t *testing.T) {
