@@ -190,6 +190,33 @@ func TestLargeDeleteOutlastsTheNight(t *testing.T) {
 	}
 }
 
+// With KeepUncompacted, the age limit applies only to compacted changes, but the size limits apply to all.
+func TestUncompactedChangesOutlastTheWeek(t *testing.T) {
+	c := newTestCluster(64 << 20)
+	c.leader.KeepUncompacted = true
+	compacted := c.put()
+	kept := c.put()
+	c.put()
+	check := func(when string, revision int64, want bool) {
+		t.Helper()
+		if got := c.has(revision); got != want {
+			t.Errorf("%s, the history has revision %d: %t, want %t", when, revision, got, want)
+		}
+	}
+
+	c.pass(MaxHistoryAge + time.Hour)
+	check("after a week", compacted, true)
+
+	c.apply(kv.Command{Op: kv.OpCompact, Revision: kept})
+	c.pass(time.Hour)
+	check("after a compaction", compacted, false)
+	check("after a compaction", kept, true)
+
+	c.write(20, 4)
+	c.pass(time.Hour)
+	check("after many writes", kept, false)
+}
+
 // Recent changes get no extra room once a client has compacted them. A few remain for the watches of the HTTP API.
 func TestCompactedChangesAreNotRecent(t *testing.T) {
 	c := newTestCluster(64 << 20)

@@ -36,7 +36,7 @@ import (
 // connections and streams may take any time, as long as they make progress.
 const (
 	readHeaderTimeout = 10 * time.Second
-	idleTimeout       = 2 * time.Minute
+	IdleTimeout       = 2 * time.Minute  // longest pause between requests
 	maxHeaderBytes    = 64 << 10         // a key of 4096 bytes takes 12 KiB when it is percent-encoded
 	WriteTimeout      = 30 * time.Second // longest pause while a response is sent
 	WritePiece        = 256 << 10        // must be sent within WriteTimeout

@@ -229,7 +229,7 @@ func TestHeaderTimeout(t *testing.T) {
 		"GET /k HT":                      readHeaderTimeout,
 		"GET /k HTTP/1.1\r\nHost: h\r\n": readHeaderTimeout,
 		HTTP2Preface[:16]:                readHeaderTimeout,
-		rawhttp.HTTP2NoWindow:            idleTimeout,
+		rawhttp.HTTP2NoWindow:            IdleTimeout,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c, began := pipeServer(t, helloHandler), time.Now()
@@ -252,8 +252,8 @@ func TestIdleConnectionEnds(t *testing.T) {
 		c.Response("GET")
 		start := time.Now()
 		_, err := c.Reader.ReadByte()
-		if took := time.Since(start); err != io.EOF || took < idleTimeout || took > idleTimeout+idleTimeout/2 {
-			t.Errorf("%v after %v, want an end after %v to %v", err, took, idleTimeout, idleTimeout+idleTimeout/2)
+		if took := time.Since(start); err != io.EOF || took < IdleTimeout || took > IdleTimeout+IdleTimeout/2 {
+			t.Errorf("%v after %v, want an end after %v to %v", err, took, IdleTimeout, IdleTimeout+IdleTimeout/2)
 		}
 	})
 }

@@ -93,7 +93,8 @@ func requestLimits() []limitRow {
 		{"versions returned by `history=`", countText(maxHistory), "400"},
 		{
 			"history for `revision=`, `history=`, `from=` and undo",
-			fmt.Sprintf("%v days, as far as [its size](undo.md) permits (`--history-bytes`)", quota.MaxHistoryAge.Hours()/24),
+			fmt.Sprintf("%v days, or [longer with etcd's settings](etcd-reference.md#history-and-compaction), "+
+				"as far as [its size](undo.md) permits (`--history-bytes`)", quota.MaxHistoryAge.Hours()/24),
 			"410; an undo may use a backup",
 		},
 		{"actions returned by `/v1/changes`", countText(maxHistory), "400"},
@@ -144,6 +145,11 @@ func memberLimits() []limitRow {
 			"HTTP/1.1 responses with status 429 on one port",
 			countText(conns.MaxRefusalRate) + " per second",
 			"refused connections are [paused](decisions/limits.md#clients-that-retry-at-once)",
+		},
+		{
+			"time without a request on an HTTP connection",
+			durationText(conns.IdleTimeout),
+			"the connection is closed, so give proxies a shorter idle timeout",
 		},
 		{
 			"active connections",
