@@ -204,11 +204,15 @@ func TestPipeNeedsNoReserve(t *testing.T) {
 // No snapshot deletes a file that an operator has left beside the log, so that file does not count toward its size.
 func TestStrayFileIsNotLog(t *testing.T) {
 	s, _ := newTestDir(t, t.TempDir())
-	const stray = 8 << 20
-	must(t, os.WriteFile(filepath.Join(s.LogDir(), "0000000000000000-0000000000000000.wal.bak"), make([]byte, stray), 0o600))
+	must(t, s.Close()) // an open log allocates its next segment in the background
+	must(t, os.RemoveAll(s.LogDir()))
+	must(t, os.Mkdir(s.LogDir(), 0o700))
+	for name, size := range map[string]int{"0-0.wal": 1, "1-9.wal": 20, "0.tmp": 300, "0-0.wal.bak": 4000} {
+		must(t, os.WriteFile(filepath.Join(s.LogDir(), name), make([]byte, size), 0o600))
+	}
 	files, err := s.Files()
 	must(t, err)
-	if files.Log == 0 || files.Log >= stray {
-		t.Errorf("the log has %d bytes, want only the size of its segments", files.Log)
+	if files.Log != 321 {
+		t.Errorf("the log has %d bytes, want the 321 of its segments", files.Log)
 	}
 }

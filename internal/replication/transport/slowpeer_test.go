@@ -38,6 +38,27 @@ func TestSlowSnapshotArrives(t *testing.T) {
 	}
 }
 
+// A transfer that makes progress may take longer than SnapshotTimeout.
+func TestSlowSnapshotIsSent(t *testing.T) {
+	quick(t, &SnapshotTimeout, time.Second)
+	peer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // the sender reports a failure
+		w.WriteHeader(http.StatusNoContent)
+	}))
+	t.Cleanup(peer.Close)
+	e := newEnd(t, 1)
+	e.AddPeer(2, []string{peer.URL})
+
+	// The file sets the pace, because the kernel's buffers would hide the pace of the peer.
+	ticker := time.NewTicker(SnapshotTimeout / 20)
+	defer ticker.Stop()
+	m := snapMessage(2, 60)
+	m.ReadCloser = io.NopCloser(&pacedReader{m.ReadCloser, ticker.C, 1})
+	if err := <-e.sendSnapshot(m); err != nil {
+		t.Errorf("a steady transfer that takes three timeouts returned %v, want success", err)
+	}
+}
+
 // If a peer disappears while it receives a snapshot, or before it responds, the snapshot is
 // reported as failed. Until then, raft does not send anything else to the peer.
 func TestSnapshotToVanishedPeer(t *testing.T) {
