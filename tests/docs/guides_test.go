@@ -26,6 +26,7 @@ func TestSecurityGuide(t *testing.T) {
 	s.run("go build", "cat > pontoon.env")
 	s.do(`PATH=$PWD:$PATH; sed -i 's/https:/http:/g; s/^PONTOON_SECRET_FILE=.*/PONTOON_INSECURE=yes/' pontoon.env`)
 	s.replace(1, 2, 3)
+	s.do("pontoon token create anonymous --write '' --cluster --tokens --endpoints 10.0.0.1:9121")
 
 	steps := s.section("security", "Enable TLS and authentication")
 	s.doWithSSH(steps[0])
@@ -34,6 +35,7 @@ func TestSecurityGuide(t *testing.T) {
 	s.follow("security", "Give an application a token")
 	s.do("curl http://10.0.0.1:9121/web/greeting # → hello")
 	s.doWithSSH(steps[3])
+	s.followAdvice(sectionText(t, "security", "Enable TLS and authentication"))
 	s.do("command curl -s --cacert ca.pem https://10.0.0.1:9121/web/greeting # → Unauthenticated…")
 	s.awaitHealthy(s.section("security", "Protect the peer port")[0])
 

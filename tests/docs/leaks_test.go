@@ -191,7 +191,7 @@ func (s *machines) replaceAuthority() {
 // followAdvice follows the links to procedures in a text, and runs its commands that revoke something, in order.
 func (s *machines) followAdvice(text string) {
 	s.T.Helper()
-	for _, step := range harness.Submatches("(\\]\\([^)]+\\)|`[^`]+`)", text) {
+	for _, step := range harness.Submatches("(\\]\\([^)]+\\)|`[^`\n]+`)", text) {
 		switch step = strings.Trim(step, "]()`"); {
 		case step == "#rotate-the-secret":
 			s.rotateSecret()
