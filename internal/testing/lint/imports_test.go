@@ -61,7 +61,10 @@ var importRules = []struct {
 		return from == "internal/frontend/rpcconn" && within(to, "google.golang.org", "go.etcd.io", "internal/frontend/etcdapi")
 	}},
 	{"the Go client adds no dependencies to other programs", func(from, to string) bool {
-		client := []string{"client", "api", "internal/base/secret", "internal/base/shell"}
+		client := []string{
+			"client", "api",
+			"internal/base/bom", "internal/base/jsonstring", "internal/base/secret", "internal/base/shell",
+		}
 		first, _, _ := strings.Cut(to, "/")
 		return within(from, client...) && !within(to, client...) && (first == "internal" || strings.Contains(first, "."))
 	}},
