@@ -111,3 +111,11 @@ func TestLocalHosts(t *testing.T) {
 		}
 	}
 }
+
+func TestHostNameOfMac(t *testing.T) {
+	for host, want := range map[string]bool{"macbook.local": true, "macbook": true, "other.local": false} {
+		if got := sameMachine(host, "MacBook.local"); got != want {
+			t.Errorf("%s counts as MacBook.local: %t, want %t", host, got, want)
+		}
+	}
+}
