@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"time"
 	"unicode/utf8"
+
+	"pontoon/internal/base/jsonstring"
 )
 
 // Entry is one key in responses and watches. In JSON, the key is "key" if it is valid UTF-8, and
@@ -35,7 +37,7 @@ func (e *Entry) AppendJSON(dst []byte) []byte { return e.StreamJSON(dst, nil) }
 // StreamJSON equals AppendJSON.
 func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 	if utf8.ValidString(e.Key) { // avoids a copy of the key
-		dst = AppendString(append(dst, `{"key":`...), e.Key)
+		dst = jsonstring.Append(append(dst, `{"key":`...), e.Key)
 	} else {
 		dst = streamBytes(append(dst, '{'), "key", []byte(e.Key), nil)
 	}
@@ -89,7 +91,7 @@ const spillEvery = 3 << 9
 // `"name_b64":"base64"`. For spill, see [Entry.StreamJSON].
 func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) []byte {
 	dst = append(append(dst, '"'), name...)
-	encode := appendEscaped[[]byte]
+	encode := jsonstring.AppendEscaped[[]byte]
 	if utf8.Valid(b) {
 		dst = append(dst, `":"`...)
 	} else {
@@ -100,41 +102,6 @@ func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) [
 		dst = spill(encode(dst, b[:spillEvery]))
 	}
 	return append(encode(dst, b), '"')
-}
-
-const hexDigits = "0123456789abcdef"
-
-// AppendString appends s, which must be valid UTF-8, as a JSON string (RFC 8259, section 7). It
-// escapes only what has to be escaped.
-func AppendString[T string | []byte](dst []byte, s T) []byte {
-	return append(appendEscaped(append(dst, '"'), s), '"')
-}
-
-// appendEscaped appends s without the quotes. It looks at single bytes, so that a text can be
-// escaped in parts that split characters.
-func appendEscaped[T string | []byte](dst []byte, s T) []byte {
-	plain := 0 // start of the bytes that have not been copied yet
-	for i := range len(s) {
-		c := s[i]
-		if c >= 0x20 && c != '"' && c != '\\' && c != 0x7f {
-			continue
-		}
-		dst = append(dst, s[plain:i]...)
-		plain = i + 1
-		switch c {
-		case '"', '\\':
-			dst = append(dst, '\\', c)
-		case '\n':
-			dst = append(dst, '\\', 'n')
-		case '\r':
-			dst = append(dst, '\\', 'r')
-		case '\t':
-			dst = append(dst, '\\', 't')
-		default:
-			dst = append(dst, '\\', 'u', '0', '0', hexDigits[c>>4], hexDigits[c&15])
-		}
-	}
-	return append(dst, s[plain:]...)
 }
 
 // MarshalJSON implements json.Marshaler.
