@@ -21,6 +21,7 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/shell"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
@@ -437,9 +438,9 @@ func (s *server) logStarted() {
 	}
 	if here := s.self.ClientURL; here != "" {
 		clients = trimAddr(s.clientListener)
-		try = "curl -X PUT -d hello " + here + "/my-key"
+		try = "curl -X PUT -d hello " + shell.Quote(here+"/my-key")
 		if s.cfg.Secure() {
-			try = "pontoon put my-key hello --endpoints " + here + s.cfg.ClientFlags()
+			try = "pontoon put my-key hello --endpoints " + shell.Quote(here) + s.cfg.ClientFlags()
 		}
 	}
 	s.log.Info(fmt.Sprintf("member %d of cluster %016x serves clients on %s, peers on %s, data in %s; try: %s",

@@ -23,6 +23,7 @@ import (
 	"pontoon/client"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/shell"
 )
 
 // call is one execution of a command.
@@ -211,7 +212,7 @@ var (
 		"?force=true", "--force",
 		"allow_anonymous=true", "--allow-anonymous",
 		"?timeout=", "--timeout",
-		`"grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`, "--write '' --cluster --tokens",
+		`"grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`, "--write "+shell.Quote("")+" --cluster --tokens",
 		"send the whole backup again", "run the same command again",
 	)
 	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|PUT|=|")[^;]*`)

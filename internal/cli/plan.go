@@ -15,8 +15,12 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/shell"
 	"pontoon/internal/data/undo"
 )
+
+// matchAll is the flag that selects all keys, quoted for the shells of this system.
+var matchAll = "--match " + shell.Quote("*")
 
 // This file contains what undo and restore share: their flags, and how they show a plan and ask for confirmation.
 
@@ -35,7 +39,7 @@ func addPlanFlags(c *cobra.Command) *planFlags {
 		return func(s string) error {
 			*list = append(*list, s)
 			if s == "" { // as in a script with an unset variable
-				return errors.New("must not be empty; --match '*' selects all keys")
+				return errors.New("must not be empty; " + matchAll + " selects all keys")
 			}
 			return nil
 		}
