@@ -57,6 +57,22 @@ jobs:
           go-version: stable
       - run: go test ./...
 
+  windows: # members do not run on Windows, so this job runs only commands that need no cluster
+    runs-on: windows-2025
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+      - shell: bash # unlike PowerShell, it stops at the first command that fails
+        run: |
+          go build -o pontoon.exe .
+          ./pontoon.exe secret > cluster.secret
+          ./pontoon.exe ca --secret-file cluster.secret | grep 'BEGIN CERTIFICATE'
+
   long:
     name: ${{ matrix.step }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -4,6 +4,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -84,6 +86,27 @@ func TestRetryWarningHasHint(t *testing.T) {
 		c.handleRetry(&client.Error{Detail: "certificate signed by unknown authority"})
 		if strings.Contains(stderr.String(), access) != want {
 			t.Errorf("%s warns: %q", name, stderr.String())
+		}
+	}
+}
+
+// The errors for a CA file and for a backup name the encodings that programs on Windows write.
+func TestWindowsEncodings(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "file")
+	for content, want := range map[string]string{
+		"\ufeff{}":           "starts with a byte order mark",
+		"\xff\xfe{\x00}\x00": "UTF-16",
+		"\xfe\xff\x00{\x00}": "UTF-16",
+		"{\x00}\x00":         "UTF-16",
+	} {
+		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for _, args := range [][]string{{"verify", file}, {"get", "k", "--ca", file}} {
+			code, _, stderr := runCommand(t, args...)
+			if code == 0 || !strings.Contains(stderr, want) {
+				t.Errorf("%s with %q: exit code %d, %q; want an error with %q", args[0], content, code, stderr, want)
+			}
 		}
 	}
 }

@@ -4,6 +4,12 @@ package cli
 
 import "syscall"
 
+// These parts of messages depend on the operating system.
+const (
+	endOfInputKeys  = "Ctrl-D"
+	tempDirVariable = "TMPDIR"
+)
+
 // forwardedSignals are the signals that lock and register pass on to the command itself, such as for a reload.
 var forwardedSignals = []syscall.Signal{syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
 

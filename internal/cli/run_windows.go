@@ -5,6 +5,12 @@ import (
 	"syscall"
 )
 
+// These parts of messages depend on the operating system.
+const (
+	endOfInputKeys  = "Ctrl-Z and Enter on a new line"
+	tempDirVariable = "TMP"
+)
+
 var forwardedSignals []syscall.Signal
 
 func ownGroup(*syscall.SysProcAttr) {}

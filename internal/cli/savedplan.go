@@ -45,7 +45,7 @@ func isSavedPlan(path string) bool { return strings.HasPrefix(filepath.Base(path
 func (u *undoRequest) saveAndApply(p *api.Plan, q url.Values) (api.Imported, error) {
 	source, err := u.savePlan(q)
 	if err != nil {
-		u.PrintErrf("Nothing was changed, because the old values could not be saved in %s (TMPDIR).\n", os.TempDir())
+		u.PrintErrf("Nothing was changed, because the old values could not be saved in %s (%s).\n", os.TempDir(), tempDirVariable)
 		return api.Imported{}, err
 	}
 	defer source.Close()

@@ -241,3 +241,23 @@ func TestBackupRefusesTerminal(t *testing.T) {
 	run := commandsFor(t, harness.StartCluster(t, 1).Procs[1])
 	run(2, "", "backup", device).WantLog("omit -t")
 }
+
+// A user at a terminal must confirm a restore into an emptied store, even if the backup comes from a pipe. Other
+// character devices do not count as terminals.
+func TestPipedRestoreOnTerminal(t *testing.T) {
+	t.Parallel()
+	_, device := newTerminal(t)
+	s := newCommandLine(t)
+	s.run(0, "", "put", "k", "v")
+	s.run(0, ".*", "backup", "all.ndjson")
+	s.run(0, "", "del", "k")
+	restore := func(stderr string) *harness.Process {
+		const script = `cat all.ndjson | "$0" restore - 2>"$1"`
+		return harness.Run(t, harness.Command(s.Dir, s.env, "sh", "-c", script, s.Binary, stderr))
+	}
+
+	restore(device).WantExit(1)
+	s.run(4, "", "get", "k")
+	restore("/dev/zero").WantExit(0)
+	s.run(0, "v", "get", "k")
+}

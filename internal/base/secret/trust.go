@@ -4,6 +4,8 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+
+	"pontoon/internal/base/bom"
 )
 
 // Trust returns a TLS configuration for connections to members whose certificates are derived from
@@ -16,7 +18,7 @@ func Trust(base *tls.Config, pem []byte, secrets []Secret) (*tls.Config, error) 
 	}
 	config.RootCAs = x509.NewCertPool()
 	if len(pem) > 0 && !config.RootCAs.AppendCertsFromPEM(pem) {
-		return nil, errors.New("it contains no certificate")
+		return nil, ExplainEmptyCA(pem)
 	}
 	for _, s := range secrets {
 		ca, err := s.CA()
@@ -26,4 +28,12 @@ func Trust(base *tls.Config, pem []byte, secrets []Secret) (*tls.Config, error) 
 		config.RootCAs.AddCert(ca.Cert)
 	}
 	return config, nil
+}
+
+// ExplainEmptyCA returns the error for the contents of a CA file in which no certificate was found.
+func ExplainEmptyCA(pem []byte) error {
+	if err := bom.Check(pem); err != nil {
+		return err
+	}
+	return errors.New("the CA file contains no certificate in PEM format")
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/base/bom"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
@@ -158,6 +159,11 @@ func (r *Reader) parseNext() (Line, error) {
 	r.json.Reset(text, r.number)
 	if r.totals.End {
 		return Line{}, r.json.Invalid("unexpected line after the end of the export")
+	}
+	if r.number == 1 {
+		if err := bom.Check(text); err != nil {
+			return Line{}, r.json.Invalid(err.Error())
+		}
 	}
 	l, err := parseLine(&r.json, &r.options.Limits)
 	if err != nil && r.lines.unterminated && r.options.Backup {

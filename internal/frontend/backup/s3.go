@@ -19,6 +19,8 @@ import (
 	"strings"
 	"time"
 
+	"pontoon/internal/base/secret"
+
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
@@ -195,7 +197,7 @@ func trustedAuthorities() (*x509.CertPool, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("%s has no certificate in PEM format", file)
+		return nil, fmt.Errorf("%s: %w", file, secret.ExplainEmptyCA(pem))
 	}
 	return roots, nil
 }
