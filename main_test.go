@@ -499,3 +499,11 @@ func TestLittleMemoryLimitsBuffers(t *testing.T) {
 		}
 	})
 }
+
+func TestVersionWithCommit(t *testing.T) {
+	for commit, want := range map[string]string{"unknown": version, "1a2b3c": version + " 1a2b3c"} {
+		if got := versionWithCommit(commit); got != want {
+			t.Errorf("with the commit %s, the version is %q, want %q", commit, got, want)
+		}
+	}
+}

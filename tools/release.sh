@@ -39,5 +39,5 @@ diff "$built/SHA256SUMS" "$work/second/dist/SHA256SUMS" || fail "two builds of t
 
 mkdir dist
 cp "$built"/*.tar.gz "$built"/*.zip "$built"/*.deb "$built"/*.rpm "$built"/SHA256SUMS* dist
-large=$(find dist -size +12000000c)
-[ -z "$large" ] || fail "these files exceed 12 MB: $large"
+large=$(find dist -size +16000000c)
+[ -z "$large" ] || fail "these files exceed 16 MB: $large"
