@@ -18,8 +18,8 @@ const BinaryVariable = "PONTOON_TEST_BINARY"
 // It builds the version that the test's go.mod selects, without the race detector. The binary is in Go's build cache:
 // test packages share it, it is rebuilt only if its source has changed, and the go command eventually deletes it.
 //
-// The first build downloads the server's dependencies, even after go mod download in the test's module. To run tests
-// without a network, build the binary beforehand, and set PONTOON_TEST_BINARY to its path.
+// The first build downloads the server's dependencies, even if you have run go mod download in the test's module. To
+// run tests without network access, build the binary beforehand, and set PONTOON_TEST_BINARY to its path.
 func Binary(t T) string {
 	t.Helper()
 	if path := os.Getenv(BinaryVariable); path != "" {

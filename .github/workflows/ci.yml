@@ -67,7 +67,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: stable
-      - shell: bash # unlike PowerShell, it stops at the first command that fails
+      - shell: bash # unlike PowerShell, bash stops at the first command that fails
         run: |
           go build -o pontoon.exe .
           ./pontoon.exe secret > cluster.secret

@@ -90,7 +90,7 @@ func TestBackupList(t *testing.T) {
 func TestBackupUpToTime(t *testing.T) {
 	dir := scheduledBackups(t)
 	code, stdout, stderr := runCommand(t, "verify", dir, "--to", "2000-01-01T01:30:00Z")
-	saysWhatIsLost := strings.Contains(stderr, "backup-00000001-") && strings.Contains(stderr, "are not in it")
+	saysWhatIsLost := strings.Contains(stderr, "backup-00000001-") && strings.Contains(stderr, "are not in that backup")
 	if code != 0 || stdout != "complete: 1 key at revision 10\n" || !saysWhatIsLost {
 		t.Errorf("exit code %d, %q, %q", code, stdout, stderr)
 	}

@@ -90,7 +90,7 @@ func TestRetryWarningHasHint(t *testing.T) {
 	}
 }
 
-// The errors for a CA file and for a backup name the encodings that programs on Windows write.
+// If a CA file or a backup is in an encoding that Windows programs write, the error names that encoding.
 func TestWindowsEncodings(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	for content, want := range map[string]string{

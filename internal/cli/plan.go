@@ -19,7 +19,7 @@ import (
 	"pontoon/internal/data/undo"
 )
 
-// matchAll is the flag that selects all keys, quoted for the shells of this system.
+// matchAll is the flag that selects all keys, quoted for this operating system's shells.
 var matchAll = "--match " + shell.Quote("*")
 
 // This file contains what undo and restore share: their flags, and how they show a plan and ask for confirmation.

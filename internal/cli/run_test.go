@@ -59,7 +59,7 @@ func TestWatchCommandFails(t *testing.T) {
 	}
 }
 
-// A command has succeeded even if it leaves a service running that has inherited its unread input.
+// A command counts as successful even if it leaves behind a running service that has inherited its unread input.
 func TestWatchCommandStartsService(t *testing.T) {
 	var stderr strings.Builder
 	const script = `exec 3<&0; while [ -d "$0" ]; do sleep 1; done > /dev/null 2>&1 &`

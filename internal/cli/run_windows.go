@@ -7,7 +7,7 @@ import (
 
 // These parts of messages depend on the operating system.
 const (
-	endOfInputKeys  = "Ctrl-Z and Enter on a new line"
+	endOfInputKeys  = "Ctrl-Z on a new line, followed by Enter"
 	tempDirVariable = "TMP"
 )
 

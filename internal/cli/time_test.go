@@ -38,7 +38,8 @@ func TestParseTime(t *testing.T) {
 	}
 }
 
-// A time of day with a zone is the latest such time, even if the date in that zone is not the local one.
+// A time of day with a time zone means its most recent occurrence, even if the date in that zone differs from the local
+// date.
 func TestParseTimeInOtherZone(t *testing.T) {
 	for _, test := range []struct{ now, text, want string }{
 		{"2030-01-12T17:30:00-08:00", "01:05Z", "2030-01-13T01:05:00Z"},

@@ -17,8 +17,8 @@ import (
 
 const revokeHeading = "Revoke compromised credentials"
 
-// A leak is an attacker's possession of one kind of credential. Each cluster has the tokens web and admin, and the user
-// alice. All commands run in the operator's shell, with the functions in leakSetup.
+// A leak is a scenario in which an attacker has one kind of credential. Each cluster has the tokens web and admin, and
+// the user alice. All commands run in the operator's shell, with the functions in leakSetup.
 type leak struct {
 	name   string
 	row    string   // how the credential's row in the guide's table starts; empty for the example above the table
@@ -71,7 +71,7 @@ var leaks = []leak{
 		row:    "a data directory",
 		steal:  stealKey,
 		probes: []string{"as_peer", "log_in alice weak"},
-		admin:  "--token $(pontoon token)", // stands for the commands that a member can propose
+		admin:  "--token $(pontoon token)", // stands in for the commands that a member can propose
 		hasKey: true,
 	},
 	{
@@ -105,7 +105,7 @@ const leakSetup = `
 	log_in() { request -d "{\"name\":\"$1\",\"password\":\"$2\"}" https://10.0.0.1:2379/v3/auth/authenticate; }
 	as_peer() { request --cert stolen.pem https://10.0.0.1:12379/raft/probing; }`
 
-// backDoors are what an attacker with all rights can create, and the commands that use them.
+// backDoors lists the back doors that an attacker with all rights can create, and the commands that use them.
 var backDoors = []struct{ create, probe string }{
 	{"attacker token create spare --write '' > spare", "with_token spare"},
 	{"attacker token update web --new-secret --overlap 8760h > second", "with_token second"},
@@ -188,7 +188,8 @@ func (s *machines) replaceAuthority() {
 	s.do("cp own.pem ca.pem")
 }
 
-// followAdvice follows the links to procedures in a text, and runs its commands that revoke something, in order.
+// followAdvice follows the procedures that text links to, and runs the revocation commands in text, in order of
+// appearance.
 func (s *machines) followAdvice(text string) {
 	s.T.Helper()
 	for _, step := range harness.Submatches("(\\]\\([^)]+\\)|`[^`\n]+`)", text) {
@@ -233,7 +234,7 @@ func (s *machines) checkAccess(l leak, want bool) {
 	for _, probe := range l.probes {
 		var output string
 		has := func(text string) bool { return strings.Contains(output, text) }
-		poll.Until(s.T, "a result of "+probe, func() bool {
+		poll.Until(s.T, "a result from "+probe, func() bool {
 			output = s.operator.run(probe)
 			return slices.ContainsFunc([]string{"status 2", "status 4", "alert"}, has)
 		})

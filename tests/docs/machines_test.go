@@ -274,7 +274,7 @@ func sectionText(t *testing.T, page, heading string) string {
 	return text
 }
 
-// section returns the shell blocks in a sectionText, except those that are not run.
+// section returns the shell blocks in the text that sectionText returns, except those that are not run.
 func (s *machines) section(page, heading string) (texts []string) {
 	s.T.Helper()
 	for _, b := range readmeBlocks(s.T, sectionText(s.T, page, heading)) {

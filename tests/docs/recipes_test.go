@@ -12,8 +12,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The recipe for Git keeps every byte, can be repeated, and changes nothing if it cannot read the files. It reads
-// no files outside the directory.
+// The recipe for Git keeps every byte, can be repeated, and changes nothing if it cannot read the files. It reads no
+// files outside the directory.
 func TestGitRecipe(t *testing.T) {
 	t.Parallel()
 	page := harness.ReadFile(t, "../../docs/recipes.md")

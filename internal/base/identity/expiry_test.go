@@ -36,7 +36,7 @@ func TestCertificateAboutToExpire(t *testing.T) {
 	}
 }
 
-// Follow reports a certificate that has not been renewed and a reload that hangs, until these problems end.
+// Follow reports a certificate that has not been renewed and a reload that hangs, until these problems are resolved.
 func TestFollowReportsProblems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "secret")
@@ -49,14 +49,14 @@ func TestFollowReportsProblems(t *testing.T) {
 			t.Helper()
 			time.Sleep(hangTime + 2*reloadInterval)
 			if got := strings.Join(logging.Failures(id.Log), "\n"); strings.Contains(got, problem) != want {
-				t.Errorf("%s, the problems are %q; want %q: %t", when, got, problem, want)
+				t.Errorf("%s, the problems are %q; want them to include %q: %t", when, got, problem, want)
 			}
 		}
 
 		write(t, file, "invalid")
 		time.Sleep(secret.Lifetime - time.Hour)
 		go id.Follow(t.Context())
-		check("shortly before the expiry", "has not been renewed", true)
+		check("shortly before expiry", "has not been renewed", true)
 
 		write(t, file, string(secret.New()))
 		check("while a reload is hanging", errHung.Error(), true)

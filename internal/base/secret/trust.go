@@ -30,7 +30,7 @@ func Trust(base *tls.Config, pem []byte, secrets []Secret) (*tls.Config, error) 
 	return config, nil
 }
 
-// ExplainEmptyCA returns the error for the contents of a CA file in which no certificate was found.
+// ExplainEmptyCA returns an error that explains why no certificate was found in pem, the contents of a CA file.
 func ExplainEmptyCA(pem []byte) error {
 	if err := bom.Check(pem); err != nil {
 		return err

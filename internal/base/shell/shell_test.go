@@ -2,7 +2,7 @@ package shell
 
 import "testing"
 
-// cmd.exe knows only double quotes, and must never see the end of them or a variable inside a word.
+// cmd.exe supports only double quotes, so the text between them must never contain a closing quote or a variable.
 func TestQuoteWindows(t *testing.T) {
 	for word, want := range map[string]string{
 		"app/color":   "app/color",

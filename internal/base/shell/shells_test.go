@@ -52,7 +52,7 @@ func TestRealShells(t *testing.T) {
 	}
 }
 
-// The console quotes words in the same way.
+// The console quotes words in the same way as this package.
 func TestConsoleQuotes(t *testing.T) {
 	source, err := os.ReadFile("../../frontend/console/ui/quote.js")
 	if err != nil {
@@ -82,7 +82,7 @@ func quoteAll(words []string, quote func(string) string) (quoted []string) {
 	return quoted
 }
 
-// checkOutput runs a script, which must print each wanted word followed by a zero byte.
+// checkOutput runs a script, which must print each word in want, followed by a zero byte.
 func checkOutput(t *testing.T, interpreter, file, script string, want []string) {
 	t.Helper()
 	if _, err := exec.LookPath(interpreter); err != nil {

@@ -26,6 +26,6 @@ func TestForeignFileRefersToRecipe(t *testing.T) {
 func TestReaderNamesByteOrderMark(t *testing.T) {
 	_, err := NewReader(strings.NewReader("\ufeff"+`{"key":"k","value":"v"}`), Options{Limits: StoredLimits}).Next()
 	if want := "byte order mark"; err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("the first line returns %v, want an error with %q", err, want)
+		t.Errorf("reading the first line returns %v, want an error with %q", err, want)
 	}
 }

@@ -16,8 +16,8 @@ import (
 // This file finds the arguments for an undo when the user has selected only keys.
 
 // LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none. created
-// reports whether the first selected key of that revision was missing before. The key's create revision does not show
-// this, because one transaction can delete a key and write it again.
+// reports whether the first selected key of that revision was missing before the change. The key's create revision does
+// not show this, because one transaction can delete a key and write it again.
 func (l *Log) LatestChange(to int64) (revision int64, created bool, err error) {
 	err = l.backward(Range{Last: to}, func(r *history.Revision) bool {
 		keep(r, l.selects)
@@ -30,8 +30,9 @@ func (l *Log) LatestChange(to int64) (revision int64, created bool, err error) {
 	return revision, created, err
 }
 
-// HasLaterValues reports whether the history has a value that was written after a revision, without a lease, for any
-// selected key that is missing in base. It reads the whole history unless it finds one.
+// HasLaterValues reports whether the history has a later value for any selected key that is missing from base. A later
+// value is one that was written after the given revision, without a lease. HasLaterValues reads the whole history
+// unless it finds such a value.
 func (l *Log) HasLaterValues(base *kv.View, revision int64) (found bool, err error) {
 	replacesLaterValue := func(c history.KeyChange) bool {
 		if !l.Keys.Has(c.Key) || c.Leased() {

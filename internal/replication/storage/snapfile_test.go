@@ -213,6 +213,6 @@ func TestStrayFileIsNotLog(t *testing.T) {
 	files, err := s.Files()
 	must(t, err)
 	if files.Log != 321 {
-		t.Errorf("the log has %d bytes, want the 321 of its segments", files.Log)
+		t.Errorf("the log has %d bytes, want 321, the total size of its segments", files.Log)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 )
 
-// SkipSyncs turns off the syncs in this package, so a power loss can lose data. It is for short tests, which would
-// otherwise sync tens of thousands of times, at up to 20 ms each on a Mac. Set it only while no Store is open.
+// SkipSyncs turns off the syncs in this package, so a power failure can cause data loss. It is for short tests, which
+// would otherwise sync tens of thousands of times, at up to 20 ms each on a Mac. Set it only while no Store is open.
 // TestLint enforces that only test files set it.
 var SkipSyncs bool
 

@@ -42,7 +42,7 @@ func TestSlowSnapshotArrives(t *testing.T) {
 func TestSlowSnapshotIsSent(t *testing.T) {
 	quick(t, &SnapshotTimeout, time.Second)
 	peer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body) // the sender reports a failure
+		_, _ = io.Copy(io.Discard, r.Body) // the sender reports any failure
 		w.WriteHeader(http.StatusNoContent)
 	}))
 	t.Cleanup(peer.Close)
@@ -55,7 +55,7 @@ func TestSlowSnapshotIsSent(t *testing.T) {
 	m := snapMessage(2, 60)
 	m.ReadCloser = io.NopCloser(&pacedReader{m.ReadCloser, ticker.C, 1})
 	if err := <-e.sendSnapshot(m); err != nil {
-		t.Errorf("a steady transfer that takes three timeouts returned %v, want success", err)
+		t.Errorf("a steady transfer that takes three times the timeout returned %v, want success", err)
 	}
 }
 

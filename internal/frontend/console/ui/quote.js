@@ -1,13 +1,13 @@
 // Quoting for commands that users paste into a shell. internal/base/shell explains the rules.
 
-// quote returns a string with one character per byte as one word for a shell.
+// quote returns word as a single shell argument. Each character of word represents one byte.
 export function quote(word, isWindows) {
   const text = decode(word);
   if (text === null || /\p{Cc}/u.test(text)) return quoteBinary(word);
   return isWindows ? quoteWindows(text) : quoteUnix(text);
 }
 
-// decode returns the text of a word, or null if the word is not UTF-8.
+// decode returns the text of a word, or null if the word is not valid UTF-8.
 function decode(word) {
   const bytes = Uint8Array.from(word, byte => byte.charCodeAt(0));
   try {
