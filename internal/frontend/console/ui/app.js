@@ -167,7 +167,10 @@ async function runLoop() {
     if (document.hidden) {
       await new Promise(resolve => document.addEventListener('visibilitychange', resolve, {once: true}));
     }
+    const {url} = currentMember;
     await update().catch(onUpdateError);
+    // After a failover, the polls still show the previous member as up.
+    if (currentMember.url !== url) await update().catch(onUpdateError);
     drawHeader();
     drawTimes();
     if (isOpen('cluster')) drawCluster();
