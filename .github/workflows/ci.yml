@@ -72,6 +72,7 @@ jobs:
           go build -o pontoon.exe .
           ./pontoon.exe secret > cluster.secret
           ./pontoon.exe ca --secret-file cluster.secret | grep 'BEGIN CERTIFICATE'
+          printf '{"key":"k","value":"v"}\n{"end":true,"items":1,"revision":1}\n' | ./pontoon.exe verify -
 
   long:
     name: ${{ matrix.step }}
