@@ -429,7 +429,7 @@ func (s *server) servePorts() {
 func (s *server) logStarted() {
 	clients := s.cfg.ListenEtcd
 	advertised := cmp.Or(s.self.EtcdURLs...) // empty if the member listens only on sockets
-	try := "etcdctl put my-key hello --endpoints " + cmp.Or(advertised, clients)
+	try := "etcdctl put my-key hello --endpoints " + shell.Quote(cmp.Or(advertised, clients))
 	if s.cfg.Secure() {
 		try += " --cacert CA_FILE"
 		if s.cfg.Clients.CA != "" { // the member requires a certificate
