@@ -462,9 +462,11 @@ func awaitHealthy(t *testing.T, flags, text string) {
 	}
 }
 
+// runCommand runs a command. Spaces separate its arguments, except in the path of the temporary directory.
 func runCommand(t *testing.T, args string) (code int, output string) {
+	word := regexp.MustCompile("(" + regexp.QuoteMeta(filepath.Clean(os.TempDir())) + `|\S)+`)
 	var out strings.Builder
-	code = cli.Main(t.Context(), "", cli.Command(strings.Fields(args)), &out, &out)
+	code = cli.Main(t.Context(), "", cli.Command(word.FindAllString(args, -1)), &out, &out)
 	return code, out.String()
 }
 
