@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"pontoon/internal/base/secret"
+	"pontoon/internal/base/bom"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -197,7 +197,10 @@ func trustedAuthorities() (*x509.CertPool, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("%s: %w", file, secret.ExplainEmptyCA(pem))
+		if err := bom.Check(pem); err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		return nil, fmt.Errorf("%s has no certificate in PEM format", file)
 	}
 	return roots, nil
 }
