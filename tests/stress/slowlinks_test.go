@@ -22,10 +22,10 @@ func TestSlowLinks(t *testing.T) {
 		s := startSlowCluster(t, 20*time.Millisecond, "--election-ticks", "20", "--request-timeout", "1m")
 		s.limitLinks("25mbit")
 		s.checkBurst()
-		s.checkGoClient()
 		s.checkCrashDuringBurst()
 		s.limitLinks("4mbit")
 		s.checkCatchingUp()
+		s.checkGoClient()
 		for _, p := range s.Procs {
 			if p.Logged("MTU") {
 				t.Errorf("%s has warned about the MTU, want no such warning", p.Name)
@@ -139,8 +139,10 @@ func (s *slowCluster) checkBurst() {
 }
 
 // The Go client sends each write once, even though the write takes longer than the client waits for a frozen member.
+// That requires writes that take between 3.3 s and 5 s. Use the slowest link, because a busy machine cannot keep a
+// faster one at its full rate.
 func (s *slowCluster) checkGoClient() {
-	b := burst{writers: 54, rounds: 3, size: 100_000} // a write takes about 3.7 s
+	b := burst{writers: 54, rounds: 3, size: 16_000} // a write takes about 3.7 s at 4 Mbit/s
 	leader := s.Leader()
 	url := s.Forward(func() string { return s.ClientURL(leader) })
 	c, err := client.New(client.Options{Endpoints: []string{url}, SecretFile: s.secretFile})
