@@ -48,6 +48,7 @@ func TestFollowReportsProblems(t *testing.T) {
 		check := func(when, problem string, want bool) {
 			t.Helper()
 			time.Sleep(hangTime + 2*reloadInterval)
+			synctest.Wait() // a reload is due at the same time
 			if got := strings.Join(logging.Failures(id.Log), "\n"); strings.Contains(got, problem) != want {
 				t.Errorf("%s, the problems are %q; want them to include %q: %t", when, got, problem, want)
 			}
