@@ -51,7 +51,10 @@ func TestExportWithMissingLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	line, err := NewReader(strings.NewReader(b.String()), Options{Limits: StoredLimits, Backup: true}).Next()
-	if err != nil || line.Key != "k" || line.Expired || line.Leased() {
-		t.Errorf("a restore reads %+v, %v; want the key k without a lease", line, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if line.Key != "k" || line.Expired || line.Leased() {
+		t.Errorf("a restore reads %+v; want the key k without a lease", line)
 	}
 }
