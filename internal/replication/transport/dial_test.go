@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/testing/poll"
@@ -215,7 +216,7 @@ func TestDNSErrorsAreExplained(t *testing.T) {
 	dns := newTestDNS()
 	dns.set(dnsDown)
 	core, logs := observer.New(zap.ErrorLevel)
-	e := newEndWith(t, 1, Config{Call: PeerClient{resolver: dns.resolver}, Log: zap.New(core)})
+	e := newEndWith(t, 1, Config{Call: PeerClient{resolver: dns.resolver}, Log: logging.TrackFailures(zap.New(core))})
 	const url = "http://" + peerHost + ":1"
 	check := func(ctx context.Context, url, want string) {
 		t.Helper()
@@ -224,6 +225,8 @@ func TestDNSErrorsAreExplained(t *testing.T) {
 		}
 	}
 	check(t.Context(), url, url+": "+dnsDownText)
+	e.AddPeer(2, []string{url})
+	poll.Until(t, "an error in the log", func() bool { return logs.Len() > 0 })
 	if all := logs.All(); len(all) != 1 || all[0].ContextMap()["error"] != dnsDownText {
 		t.Errorf("the log contains %v", all)
 	}
@@ -231,6 +234,53 @@ func TestDNSErrorsAreExplained(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	check(ctx, "http://other.example:1", "the DNS lookup of other.example has not completed yet")
+}
+
+// A name that is missing while a pod is being recreated is not a problem. A lasting fault is one until it ends, even if
+// the member opens no further connections.
+func TestOnlyLastingDNSFaultsAreProblems(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dns := newTestDNS()
+		call := PeerClient{resolver: dns.resolver}
+		log := logging.TrackFailures(zap.NewNop())
+		for _, step := range []struct {
+			name     string
+			respond  func(context.Context) ([]string, error)
+			connects bool
+			seconds  int
+			problems int
+		}{
+			{"DNS works", resolvesTo("a"), true, 1, 0},
+			{"the name is missing, and that is cached", dnsDown, true, 35, 0},
+			{"the name is back", resolvesTo("b"), false, 2, 0},
+			{"the next restart", dnsDown, true, 35, 0},
+			{"the fault lasts", dnsDown, false, 10, 1},
+			{"the fault lasts all night", dnsHangs, false, 8 * 3600, 1},
+			{"DNS refuses connections again", dnsDown, false, 35, 1},
+			{"the fault has ended", resolvesTo("b"), false, 2, 0},
+		} {
+			dns.set(step.respond)
+			if step.connects {
+				_, _ = dns.resolve(t.Context(), peerHost, true) // checkLookup reports the result
+			}
+			for range step.seconds {
+				time.Sleep(time.Second)
+				call.checkLookup(log, "https://"+peerHost+":12379")
+				synctest.Wait()
+			}
+			if got := logging.Failures(log); len(got) != step.problems {
+				t.Errorf("%s: the problems are %q, want %d", step.name, got, step.problems)
+			}
+		}
+
+		before := dns.lookups.Load()
+		time.Sleep(time.Second)
+		call.checkLookup(log, "https://"+peerHost+":12379")
+		synctest.Wait()
+		if n := dns.lookups.Load() - before; n != 0 {
+			t.Errorf("an idle member made %d lookups while DNS was working, want none", n)
+		}
+	})
 }
 
 // Connections to a peer that is no longer trusted are closed, even if it accepts no new ones.
