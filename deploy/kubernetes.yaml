@@ -85,6 +85,7 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
+      terminationGracePeriodSeconds: 60 # includes preStop
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -122,8 +123,8 @@ spec:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - name: PONTOON_ADVERTISE_CLIENT
               value: https://$(POD).pontoon-members.$(NAMESPACE).svc.cluster.local:9121
-            - name: PONTOON_ENDPOINTS
-              value: https://pontoon-1.pontoon-members:9121,https://pontoon-2.pontoon-members:9121,https://pontoon-3.pontoon-members:9121
+            - name: PONTOON_ENDPOINTS # this pod comes first, because DNS may still have its old address
+              value: https://localhost:9121,https://pontoon-1.pontoon-members:9121,https://pontoon-2.pontoon-members:9121,https://pontoon-3.pontoon-members:9121
             - {name: PONTOON_SECRET_FILE, value: /secret/cluster.secret}
           ports:
             - {name: clients, containerPort: 9121}
@@ -144,8 +145,9 @@ spec:
             httpGet: {path: /readyz, port: clients, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 4
-          # Clients may still be routed to this pod for some seconds, but the member stops within one.
-          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          # Clients may still be routed to this pod for some seconds. Also, the pod that was restarted before this one
+          # has a new address, and DNS may cache the old one for 30 s. Until then, the quorum can depend on this member.
+          lifecycle: {preStop: {sleep: {seconds: 30}}}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /secret, readOnly: true}

@@ -27,6 +27,7 @@ spec:
       {{- end }}
     spec:
       {{- include "pontoon.podSettings" . | nindent 6 }}
+      terminationGracePeriodSeconds: 60 # includes preStop
       affinity: {{- include "pontoon.affinity" . | nindent 8 }}
       topologySpreadConstraints:
         {{- if eq .Values.spread.nodes "preferred" }}
@@ -91,8 +92,8 @@ spec:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - name: PONTOON_ADVERTISE_CLIENT
               value: {{ $scheme }}://$(POD).{{ $name }}-members.$(NAMESPACE).svc.{{ .Values.clusterDomain }}:9121
-            - name: PONTOON_ENDPOINTS
-              value: {{ include "pontoon.urls" (list . 9121) }}
+            - name: PONTOON_ENDPOINTS # this pod comes first, because DNS may still have its old address
+              value: {{ $scheme }}://localhost:9121,{{ include "pontoon.urls" (list . 9121) }}
             {{- if .Values.tls.enabled }}
             - {name: PONTOON_SECRET_FILE, value: /secret/cluster.secret}
             {{- end }}
@@ -135,8 +136,9 @@ spec:
             httpGet: {path: /readyz, port: clients, scheme: {{ upper $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 4
-          # Clients may still be routed to this pod for some seconds, but the member stops within one.
-          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          # Clients may still be routed to this pod for some seconds. Also, the pod that was restarted before this one
+          # has a new address, and DNS may cache the old one for 30 s. Until then, the quorum can depend on this member.
+          lifecycle: {preStop: {sleep: {seconds: {{ ternary 30 5 (gt (int .Values.members) 1) }}}}}
           volumeMounts:
             - {name: data, mountPath: /data}
             {{- if .Values.tls.enabled }}
