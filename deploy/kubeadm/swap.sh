@@ -1,0 +1,156 @@
+#!/bin/bash
+# Runs one step of the swap on a kubeadm control plane node, as root. docs/kubernetes-datastore.md gives the order of
+# the steps. Each step stops at the first error, and can be repeated.
+#
+# The script expects these files in /opt/pontoon:
+#
+#   pontoon     the binary to install
+#   patches/    the patch for etcd's manifest
+#   original/   etcd, etcdctl and etcdutl from the pod's image; created by the step "check"
+#   etcd        what the pod runs: first a copy of original/etcd, and then a copy of pontoon
+set -euo pipefail
+umask 077
+cd /opt/pontoon
+
+manifest=/etc/kubernetes/manifests/etcd.yaml
+stopped_manifest=/etc/kubernetes/etcd.yaml
+api_manifest=/etc/kubernetes/manifests/kube-apiserver.yaml
+stopped_api_manifest=/etc/kubernetes/kube-apiserver.yaml
+pki=/etc/kubernetes/pki/etcd
+connection=(--endpoints https://127.0.0.1:2379 --cacert "$pki/ca.crt")
+connection+=(--cert "$pki/healthcheck-client.crt" --key "$pki/healthcheck-client.key")
+
+fail() {
+	echo "$HOSTNAME: $1" >&2
+	exit 1
+}
+
+# data_dir prints the data directory, which has the same path on the node and in the pod.
+data_dir() { sed -n 's/^ *- --data-dir=//p' "$1"; }
+
+# member_pid prints the PID of this node's member, or fails if it is not running. Other pods may run etcd too, but only
+# the member's container has the node's data directory.
+member_pid() {
+	local pid
+	for pid in $(pgrep -x etcd); do
+		if [[ /proc/$pid/root$data -ef $data && ! /proc/$pid/root -ef / ]]; then
+			echo "$pid"
+			return
+		fi
+	done
+	return 1
+}
+
+is_mounted() { grep -q 'path: /opt/pontoon/etcd$' "$manifest"; }
+runs_current_file() { [[ /proc/$(member_pid)/exe -ef etcd ]]; }
+is_stopped() { ! member_pid >/dev/null; }
+is_healthy() { runs_current_file && original/etcdctl "${connection[@]}" endpoint health &>/dev/null; }
+
+probe_api_server() { curl --silent --insecure --max-time 5 --noproxy '*' -o /dev/null "$@" https://127.0.0.1:6443/readyz; }
+is_api_server_stopped() { ! probe_api_server; }
+is_ready() { is_healthy && probe_api_server --fail; }
+
+# await CONDITION WHAT waits for up to ten minutes.
+await() {
+	local deadline=$((SECONDS + 600))
+	echo "$HOSTNAME: waiting for $2"
+	until "$1"; do
+		((SECONDS < deadline)) || fail "timed out waiting for $2; see /var/log/pods/kube-system_etcd-*/etcd/"
+		sleep 1
+	done
+}
+
+check_binary() {
+	chroot . /pontoon version || fail "/opt/pontoon/pontoon cannot run in etcd's image; build it with CGO_ENABLED=0"
+}
+
+check_members() {
+	original/etcdctl "${connection[@]}" endpoint health --cluster ||
+		fail "a restart could lose the quorum; repair the unhealthy members first"
+}
+
+# Does a dry run with the flags of the running etcd.
+step_check() {
+	local pid
+	check_binary
+	pid=$(member_pid) || fail "etcd is not running"
+	if ! is_mounted; then # afterward, the container no longer shows the image's etcd
+		install -D -t original "/proc/$pid/root/usr/local/bin/"{etcd,etcdctl,etcdutl}
+		install original/etcd etcd
+	fi
+	original/etcdctl "${connection[@]}" snapshot save /var/tmp/before-pontoon.db
+	tail -z -n +2 "/proc/$pid/cmdline" | xargs -0 ./pontoon etcd check /var/tmp/before-pontoon.db --
+}
+
+# Restarts etcd from the node's file. The node's API server is stopped in the meantime. Without its datastore, it would
+# let requests time out instead of refusing them, and would delay the kubelet by more than a minute.
+step_mount() {
+	[[ -f etcd ]] || fail 'run the step "check" first'
+	if ! is_mounted; then
+		check_members
+		kubectl patch --local -f "$manifest" --patch-file patches/etcd-pontoon.yaml -o yaml >"$stopped_manifest"
+		mv "$api_manifest" "$stopped_api_manifest"
+		trap start_api_server EXIT
+		await is_api_server_stopped "the API server to stop"
+		mv "$stopped_manifest" "$manifest" # the kubelet must not see a partial file
+		await is_healthy "etcd to restart"
+	fi
+	start_api_server
+	step_wait
+}
+
+start_api_server() { [[ -e $api_manifest ]] || mv "$stopped_api_manifest" "$api_manifest"; }
+
+# Makes the member run Pontoon from its next start.
+step_install() {
+	is_mounted || fail 'run the step "mount" first'
+	check_binary
+	install --compare pontoon etcd
+}
+
+# Kills etcd, which would otherwise keep its API server waiting for 7 s. The kubelet then starts Pontoon.
+step_kill() {
+	local pid
+	cmp -s pontoon etcd || fail 'run the step "install" first'
+	if pid=$(member_pid) && ! runs_current_file; then
+		kill -KILL "$pid"
+	fi
+}
+
+# Restarts a member to upgrade it.
+step_restart() {
+	local pid
+	check_members
+	if pid=$(member_pid) && ! runs_current_file; then
+		kill "$pid"
+	fi
+	step_wait
+}
+
+step_wait() { await is_ready "the member and the API server to be ready"; }
+
+step_status() { ./pontoon status "${connection[@]}"; }
+
+# Stops the member, and keeps the kubelet from restarting it.
+step_stop() {
+	[[ ! -e $manifest ]] || mv "$manifest" "$stopped_manifest"
+	await is_stopped "the member to stop"
+}
+
+# Starts etcd in place of a stopped member.
+step_revert() {
+	[[ -f $data/member/snap/db ]] || fail "$data is not ready for etcd; unlock or restore its data first"
+	install --compare original/etcd etcd
+	[[ -e $manifest ]] || mv "$stopped_manifest" "$manifest"
+}
+
+if [[ $# != 1 ]] || ! declare -F "step_$1" >/dev/null; then
+	fail "usage: $0 check|mount|install|kill|wait|status|restart|stop|revert"
+fi
+if [[ -e $manifest ]]; then
+	data=$(data_dir "$manifest")
+else
+	data=$(data_dir "$stopped_manifest")
+fi
+[[ -d $data ]] || fail "could not find the data directory in etcd's manifest"
+"step_$1"
