@@ -13,7 +13,7 @@ SIM      ?= -sim.duration=1h -sim.seed=1000000
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
-.PHONY: prepare-release release release-data generate pictures module-path compare clients
+.PHONY: prepare-release release release-data generate pictures module-path compare clients helm
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
@@ -52,6 +52,10 @@ soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resum
 
 in-use: ## run applications and maintenance on a full cluster for DURATION (10m), as root; MEMORY (512) MiB per member
 	go test -v -count=1 -timeout 0 -tags long -run '^TestClusterInUse$$' ./tests/stress -inuse.duration $(DURATION) -inuse.memory $(MEMORY)
+
+helm: ## follow the guides for Kubernetes in the cluster of the kubectl CONTEXT, with IMAGE (REPOSITORY:TAG): about 15 minutes
+	@test -n '$(CONTEXT)' -a -n '$(IMAGE)' || { echo 'name both: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test' >&2; exit 2; }
+	go test -v -count=1 -timeout 0 -tags long -run '^TestHelm$$' ./tests/docs -helm.context '$(CONTEXT)' -helm.image '$(IMAGE)'
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all

@@ -74,6 +74,23 @@ jobs:
           ./pontoon.exe ca --secret-file cluster.secret | grep 'BEGIN CERTIFICATE'
           printf '{"key":"k","value":"v"}\n{"end":true,"items":1,"revision":1}\n' | ./pontoon.exe verify -
 
+  helm: # follows the guides for Kubernetes in a real cluster; this job has not run yet
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04 # has Docker, kind, kubectl and Helm
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - run: kind create cluster --wait 5m
+      - run: docker build -t localhost/pontoon:test -f deploy/Dockerfile .
+      - run: kind load docker-image localhost/pontoon:test
+      - run: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test
+
   long:
     name: ${{ matrix.step }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -137,8 +137,9 @@ func (p *docProxy) takeExchanges(t *testing.T) []*docExchange {
 // docShell is a shell that runs all commands of a page.
 type docShell struct {
 	*harness.Process
-	in   io.Writer
-	read int // how much of its output run has returned
+	in      io.Writer
+	read    int           // how much of its output run has returned
+	timeout time.Duration // for each call of run
 }
 
 const endOfStep = "-- end of step --\n"
@@ -148,7 +149,7 @@ func newDocShell(t *testing.T, dir string) *docShell {
 	cmd := harness.Command(dir, []string{"NO_PROXY=*"}, "/bin/sh")
 	in, err := cmd.StdinPipe()
 	harness.Must(t, err)
-	s := &docShell{Process: harness.Run(t, cmd), in: in}
+	s := &docShell{Process: harness.Run(t, cmd), in: in, timeout: 2 * poll.Timeout}
 	// Without a terminal, curl prints a progress meter, unless it is silent.
 	s.run(`exec 2>&1; curl() { command curl -s --max-time 20 "$@"; }`)
 	return s
@@ -159,7 +160,7 @@ func (s *docShell) run(command string) (output string) {
 	s.T.Helper()
 	_, err := fmt.Fprintf(s.in, "%s\necho; printf %%s '%s'\n", command, endOfStep)
 	harness.Must(s.T, err)
-	poll.Within(s.T, 2*poll.Timeout, command, func() (done bool) {
+	poll.Within(s.T, s.timeout, command, func() (done bool) {
 		output, _, done = strings.Cut(s.Stdout()[s.read:], endOfStep)
 		if !s.Running() {
 			s.T.Fatalf("the shell exited during %s\n%s", command, s.Stdout()[s.read:])

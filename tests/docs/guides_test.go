@@ -59,7 +59,9 @@ func TestSecurityGuide(t *testing.T) {
 // rotateSecret follows the steps for rotating the secret, and waits for all members after each one.
 func (s *machines) rotateSecret() {
 	s.T.Helper()
-	for i, step := range s.section("security", "Rotate the secret") {
+	blocks := s.section("security", "Rotate the secret")
+	s.do(blocks[0]) // defines a function
+	for i, step := range blocks[1:] {
 		s.do(step)
 		for _, p := range s.Procs {
 			poll.Until(s.T, "the end of the step", func() bool { return strings.Count(p.Stderr(), "credentials have changed") > i })
