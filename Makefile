@@ -53,8 +53,8 @@ soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resum
 in-use: ## run applications and maintenance on a full cluster for DURATION (10m), as root; MEMORY (512) MiB per member
 	go test -v -count=1 -timeout 0 -tags long -run '^TestClusterInUse$$' ./tests/stress -inuse.duration $(DURATION) -inuse.memory $(MEMORY)
 
-helm: ## follow the guides for Kubernetes in the cluster of the kubectl CONTEXT, with IMAGE (REPOSITORY:TAG): about 15 minutes
-	@test -n '$(CONTEXT)' -a -n '$(IMAGE)' || { echo 'name both: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test' >&2; exit 2; }
+helm: ## test the Kubernetes guides in the kubectl CONTEXT, with IMAGE (REPOSITORY:TAG): about 15 minutes
+	@test -n '$(CONTEXT)' -a -n '$(IMAGE)' || { echo 'set CONTEXT and IMAGE, as in: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test' >&2; exit 2; }
 	go test -v -count=1 -timeout 0 -tags long -run '^TestHelm$$' ./tests/docs -helm.context '$(CONTEXT)' -helm.image '$(IMAGE)'
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call

@@ -50,7 +50,7 @@ probe_api_server() { curl --silent --insecure --max-time 5 --noproxy '*' -o /dev
 is_api_server_stopped() { ! probe_api_server; }
 is_ready() { is_healthy && probe_api_server --fail; }
 
-# await CONDITION WHAT waits for up to ten minutes.
+# await CONDITION WHAT waits up to ten minutes for CONDITION to succeed.
 await() {
 	local deadline=$((SECONDS + 600))
 	echo "$HOSTNAME: waiting for $2"
@@ -66,10 +66,10 @@ check_binary() {
 
 check_members() {
 	original/etcdctl "${connection[@]}" endpoint health --cluster ||
-		fail "a restart could lose the quorum; repair the unhealthy members first"
+		fail "a restart could cause a loss of quorum; repair the unhealthy members first"
 }
 
-# Does a dry run with the flags of the running etcd.
+# step_check does a dry run with the flags of the running etcd.
 step_check() {
 	local pid
 	check_binary
@@ -82,8 +82,9 @@ step_check() {
 	tail -z -n +2 "/proc/$pid/cmdline" | xargs -0 ./pontoon etcd check /var/tmp/before-pontoon.db --
 }
 
-# Restarts etcd from the node's file. The node's API server is stopped in the meantime. Without its datastore, it would
-# let requests time out instead of refusing them, and would delay the kubelet by more than a minute.
+# step_mount restarts etcd from the node's file, and stops the node's API server in the meantime. Without its datastore,
+# the API server would let requests time out instead of refusing them, and would delay the kubelet by more than a
+# minute.
 step_mount() {
 	[[ -f etcd ]] || fail 'run the step "check" first'
 	if ! is_mounted; then
@@ -101,14 +102,14 @@ step_mount() {
 
 start_api_server() { [[ -e $api_manifest ]] || mv "$stopped_api_manifest" "$api_manifest"; }
 
-# Makes the member run Pontoon from its next start.
+# step_install makes the member run Pontoon the next time it starts.
 step_install() {
 	is_mounted || fail 'run the step "mount" first'
 	check_binary
 	install --compare pontoon etcd
 }
 
-# Kills etcd, which would otherwise keep its API server waiting for 7 s. The kubelet then starts Pontoon.
+# step_kill kills etcd, which would otherwise keep its API server waiting for 7 s. The kubelet then starts Pontoon.
 step_kill() {
 	local pid
 	cmp -s pontoon etcd || fail 'run the step "install" first'
@@ -117,7 +118,7 @@ step_kill() {
 	fi
 }
 
-# Restarts a member to upgrade it.
+# step_restart restarts a member to upgrade it.
 step_restart() {
 	local pid
 	check_members
@@ -131,13 +132,13 @@ step_wait() { await is_ready "the member and the API server to be ready"; }
 
 step_status() { ./pontoon status "${connection[@]}"; }
 
-# Stops the member, and keeps the kubelet from restarting it.
+# step_stop stops the member, and keeps the kubelet from restarting it.
 step_stop() {
 	[[ ! -e $manifest ]] || mv "$manifest" "$stopped_manifest"
 	await is_stopped "the member to stop"
 }
 
-# Starts etcd in place of a stopped member.
+# step_revert starts etcd in place of a stopped member.
 step_revert() {
 	[[ -f $data/member/snap/db ]] || fail "$data is not ready for etcd; unlock or restore its data first"
 	install --compare original/etcd etcd

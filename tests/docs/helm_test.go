@@ -128,7 +128,7 @@ func (r *release) await(command string) {
 	})
 }
 
-// block returns the first shell block in a section of a page that contains a text.
+// block returns the first shell block that contains text under the given heading of a page.
 func (r *release) block(page, heading, text string) string {
 	r.T.Helper()
 	for _, b := range readmeBlocks(r.T, sectionText(r.T, page, heading)) {
@@ -155,7 +155,7 @@ resources: {requests: {cpu: 100m, memory: 128Mi}}
 `, (*helmImage)[:colon], (*helmImage)[colon+1:], members, more))
 }
 
-// install first installs the chart with an image that does not exist, and then corrects that.
+// install first installs the chart with an image that does not exist, and then corrects the installation.
 func (r *release) install() {
 	const heading = "Deploy with Helm"
 	r.do(r.block("helm", heading, "kubectl create secret"))
@@ -169,7 +169,7 @@ func (r *release) install() {
 	r.do(r.block("helm", heading, "pontoon status"))
 }
 
-// applySettings applies values.yaml. flags replace --wait.
+// applySettings applies values.yaml. It passes flags to Helm in place of --wait.
 func (r *release) applySettings(flags string) {
 	r.T.Helper()
 	r.do(strings.Replace(r.block("runbook", "Change settings", "helm upgrade"), "--wait", flags, 1))
@@ -179,7 +179,7 @@ func (r *release) update() {
 	r.withoutFailedWrites(func() {
 		r.writeValues(3, "podAnnotations: {update: first}")
 		r.applySettings("--wait")
-		r.do("pontoon status") // a deployment script would not repeat it
+		r.do("pontoon status") // must succeed at once, because a deployment script would not retry
 	})
 }
 
@@ -221,7 +221,7 @@ func (r *release) recoverMember() {
 		}
 	}
 	if output := r.do(recovery(chosen)); !strings.Contains(output, "is now the only member") {
-		r.T.Fatalf("the recovery prints %q, want that the member is now the only member", output)
+		r.T.Fatalf("the recovery prints %q, want it to say that the member is now the only member", output)
 	}
 	r.do(r.block("runbook", heading, "kubectl delete pvc"))
 	r.awaitVoters(3)
@@ -274,7 +274,7 @@ func (r *release) rotateSecret() {
 	r.checkRejected("old.token")
 }
 
-// revokeToken follows the steps after a leak that the rotation does not cover.
+// revokeToken follows the steps for a leak that rotateSecret does not already cover.
 func (r *release) revokeToken() {
 	r.do("cp web.token old.token")
 	r.do(r.block("security", revokeHeading, "--new-secret"))
@@ -322,8 +322,8 @@ func (r *release) giveCredentials() {
 	r.credentials.Store(&clientCredentials{ca: r.do("cat ca.pem"), token: r.do("cat web.token")})
 }
 
-// asClient runs a command of Pontoon on a new connection to the Service. The command retries for 3 s, which is enough
-// for a change of leader, but not for a lost quorum.
+// asClient runs a Pontoon command on a new connection to the Service. The command retries for 3 s, which is enough
+// for a leader change, but not for a lost quorum.
 func (r *release) asClient(args ...string) (string, error) {
 	c := r.credentials.Load()
 	cmd := r.kubectl(slices.Concat([]string{"exec", "-i", "client", "--", "/pontoon"}, args,

@@ -236,8 +236,8 @@ func TestDNSErrorsAreExplained(t *testing.T) {
 	check(ctx, "http://other.example:1", "the DNS lookup of other.example has not completed yet")
 }
 
-// A name that is missing while a pod is being recreated is not a problem. A lasting fault is one until it ends, even if
-// the member opens no further connections.
+// A name that is missing while a pod is being recreated is not a problem. A lasting fault is reported until it ends,
+// even if the member opens no further connections.
 func TestOnlyLastingDNSFaultsAreProblems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dns := newTestDNS()
