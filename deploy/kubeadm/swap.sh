@@ -25,8 +25,8 @@ fail() {
 	exit 1
 }
 
-# data_dir prints the data directory, which has the same path on the node and in the pod.
-data_dir() { sed -n 's/^ *- --data-dir=//p' "$1"; }
+# flag NAME MANIFEST prints the value of one of etcd's flags.
+flag() { sed -n "s/^ *- --$1=//p" "$2"; }
 
 # member_pid prints the PID of this node's member, or fails if it is not running. Other pods may run etcd too, but only
 # the member's container has the node's data directory.
@@ -44,11 +44,25 @@ member_pid() {
 is_mounted() { grep -q 'path: /opt/pontoon/etcd$' "$manifest"; }
 runs_current_file() { [[ /proc/$(member_pid)/exe -ef etcd ]]; }
 is_stopped() { ! member_pid >/dev/null; }
-is_healthy() { runs_current_file && original/etcdctl "${connection[@]}" endpoint health &>/dev/null; }
 
-probe_api_server() { curl --silent --insecure --max-time 5 --noproxy '*' -o /dev/null "$@" https://127.0.0.1:6443/readyz; }
+is_healthy() {
+	if is_mounted; then
+		runs_current_file || return
+	fi
+	original/etcdctl "${connection[@]}" endpoint health &>/dev/null
+}
+
+probe_api_server() { curl -sk --max-time 5 --noproxy '*' -o /dev/null "$@" https://127.0.0.1:6443/readyz; }
 is_api_server_stopped() { ! probe_api_server; }
 is_ready() { is_healthy && probe_api_server --fail; }
+
+# is_mount_published succeeds once the kubelet has updated its mirror pod, the copy of the manifest in the API.
+is_mount_published() {
+	local pod
+	pod=etcd-$(flag name "$manifest")
+	[[ $(kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout 5s -n kube-system get pod "$pod" \
+		--ignore-not-found -o jsonpath='{.spec.volumes[*].name}') == *pontoon* ]]
+}
 
 # await CONDITION WHAT waits up to ten minutes for CONDITION to succeed.
 await() {
@@ -65,6 +79,7 @@ check_binary() {
 }
 
 check_members() {
+	[[ -f etcd ]] || fail 'run the step "check" first'
 	original/etcdctl "${connection[@]}" endpoint health --cluster ||
 		fail "a restart could cause a loss of quorum; repair the unhealthy members first"
 }
@@ -73,6 +88,7 @@ check_members() {
 step_check() {
 	local pid
 	check_binary
+	[[ ! -d $data/member/snap/db ]] || fail "this member already runs Pontoon"
 	pid=$(member_pid) || fail "etcd is not running"
 	if ! is_mounted; then # afterward, the container no longer shows the image's etcd
 		install -D -t original "/proc/$pid/root/usr/local/bin/"{etcd,etcdctl,etcdutl}
@@ -86,12 +102,11 @@ step_check() {
 # the API server would let requests time out instead of refusing them, and would delay the kubelet by more than a
 # minute.
 step_mount() {
-	[[ -f etcd ]] || fail 'run the step "check" first'
 	if ! is_mounted; then
 		check_members
 		kubectl patch --local -f "$manifest" --patch-file patches/etcd-pontoon.yaml -o yaml >"$stopped_manifest"
-		mv "$api_manifest" "$stopped_api_manifest"
 		trap start_api_server EXIT
+		[[ ! -e $api_manifest ]] || mv "$api_manifest" "$stopped_api_manifest"
 		await is_api_server_stopped "the API server to stop"
 		mv "$stopped_manifest" "$manifest" # the kubelet must not see a partial file
 		await is_healthy "etcd to restart"
@@ -106,6 +121,11 @@ start_api_server() { [[ -e $api_manifest ]] || mv "$stopped_api_manifest" "$api_
 step_install() {
 	is_mounted || fail 'run the step "mount" first'
 	check_binary
+	if cmp -s original/etcd etcd; then
+		# Before it restarts a container, the kubelet updates an outdated mirror pod. During the swap, that request
+		# would have no datastore, and would take 34 s to time out.
+		await is_mount_published "the kubelet to update etcd's mirror pod"
+	fi
 	install --compare pontoon etcd
 }
 
@@ -138,20 +158,29 @@ step_stop() {
 	await is_stopped "the member to stop"
 }
 
-# step_revert starts etcd in place of a stopped member.
+# step_revert cancels step_install. It starts a stopped member without the mount, because the image may now have a newer
+# etcd than original/etcd.
 step_revert() {
 	[[ -f $data/member/snap/db ]] || fail "$data is not ready for etcd; unlock or restore its data first"
 	install --compare original/etcd etcd
-	[[ -e $manifest ]] || mv "$stopped_manifest" "$manifest"
+	if [[ ! -e $manifest ]]; then
+		kubectl patch --local -f "$stopped_manifest" -o yaml >"$stopped_manifest.new" --patch '
+spec:
+  containers: [{name: etcd, volumeMounts: [{mountPath: /usr/local/bin/etcd, $patch: delete}]}]
+  volumes: [{name: pontoon, $patch: delete}]'
+		mv "$stopped_manifest.new" "$manifest"
+		rm "$stopped_manifest"
+	fi
 }
 
 if [[ $# != 1 ]] || ! declare -F "step_$1" >/dev/null; then
 	fail "usage: $0 check|mount|install|kill|wait|status|restart|stop|revert"
 fi
+# The data directory has the same path on the node and in the pod.
 if [[ -e $manifest ]]; then
-	data=$(data_dir "$manifest")
+	data=$(flag data-dir "$manifest")
 else
-	data=$(data_dir "$stopped_manifest")
+	data=$(flag data-dir "$stopped_manifest")
 fi
 [[ -d $data ]] || fail "could not find the data directory in etcd's manifest"
 "step_$1"

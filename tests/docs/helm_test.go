@@ -261,7 +261,7 @@ func (r *release) rotateSecret() {
 	r.do(r.block("helm", heading, "use_secrets"))
 	showChanges := "{ " + r.block("helm", heading, "kubectl logs") + "}"
 	r.withoutFailedWrites(func() {
-		for _, step := range []string{"use_secrets old.secret new", "use_secrets new.secret old", "use_secrets new.secret\n"} {
+		for _, step := range []string{"old.secret new.secret", "new.secret old.secret", "use_secrets new.secret &&"} {
 			r.do(showChanges + " > seen || true")
 			r.do(r.block("security", heading, step))
 			r.await(showChanges + " | grep -vxFf seen | cut -d ' ' -f 1 | sort -u | wc -l | grep -x 3")
@@ -326,7 +326,7 @@ func (r *release) giveCredentials() {
 // for a leader change, but not for a lost quorum.
 func (r *release) asClient(args ...string) (string, error) {
 	c := r.credentials.Load()
-	cmd := r.kubectl(slices.Concat([]string{"exec", "-i", "client", "--", "/pontoon"}, args,
+	cmd := r.kubectl(slices.Concat([]string{"exec", "--request-timeout=1m", "-i", "client", "--", "/pontoon"}, args,
 		[]string{"--endpoints=https://pontoon:9121", "--ca=/dev/stdin", "--token=" + c.token, "--timeout=3s"})...)
 	cmd.Stdin = strings.NewReader(c.ca)
 	out, err := cmd.CombinedOutput()
