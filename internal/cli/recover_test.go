@@ -71,12 +71,10 @@ func (m *memberFiles) propose(seq uint64, c kv.Command) {
 	m.add(raftpb.EntryNormal, kv.AppendBatch(nil, 3, 1, seq, kv.AppendCommand(nil, &c)))
 }
 
-func (m *memberFiles) remove(id uint64) {
-	cc, err := membership.EncodeChange(membership.TableChange{
-		Version: membership.ChangeVersion,
-		Op:      membership.OpRemove,
-		Member:  membership.Member{ID: id},
-	})
+func (m *memberFiles) remove(id uint64) { m.change(membership.OpRemove, membership.Member{ID: id}) }
+
+func (m *memberFiles) change(op membership.Op, member membership.Member) {
+	cc, err := membership.EncodeChange(membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: member})
 	m.must(err)
 	data, err := proto.Marshal(cc)
 	m.must(err)
@@ -215,6 +213,10 @@ func TestEtcdExportAdvice(t *testing.T) {
 		{"not swapped", func(m *memberFiles) {
 			m.must(os.Remove(filepath.Join(m.disk.Dir, "starts")))
 		}, 1, "only etcd's data"},
+		{"unreadable", func(m *memberFiles) {
+			starts := filepath.Join(m.disk.Dir, "starts")
+			m.must(errors.Join(os.Remove(starts), os.Symlink("starts", starts)))
+		}, 1, "could not read the data directory"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			m := newMemberFiles(t, 3, kv.NewClusterState())
@@ -251,5 +253,16 @@ func TestWriteNewFile(t *testing.T) {
 	if info.Mode() != 0o600 || info.Size() != 3 {
 		t.Errorf("the file has mode %v and %d bytes, want -rw------- and the 3 bytes of the first write",
 			info.Mode(), info.Size())
+	}
+}
+
+func TestRecoverWarnsOfLearners(t *testing.T) {
+	m := newMemberFiles(t, 3, kv.NewClusterState())
+	m.change(membership.OpAdd, membership.Member{ID: 4, PeerURLs: []string{"http://127.0.0.1:4"}, Learner: true})
+	m.must(m.disk.Close())
+	code, _, stderr := runCommand(t, "recover", "--data-dir", m.dir, "--yes")
+	const want = "pontoon members add --learner http://127.0.0.1:4"
+	if code != 0 || !strings.Contains(stderr, want) || strings.Count(stderr, "--learner") != 1 {
+		t.Errorf("exit code %d and %q, want 0 and one warning with %q", code, stderr, want)
 	}
 }

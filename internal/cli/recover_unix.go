@@ -3,7 +3,9 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -13,8 +15,11 @@ import (
 // not use the files that this process creates there.
 func becomeOwner(dir string) error {
 	info, err := os.Stat(filepath.Join(dir, "LOCK")) // which only the member has created
-	if err != nil || os.Geteuid() != 0 {
+	if errors.Is(err, fs.ErrNotExist) || os.Geteuid() != 0 {
 		return nil // opening the directory fails, too, and explains err
+	}
+	if err != nil {
+		return err
 	}
 	owner := info.Sys().(*syscall.Stat_t)
 	if owner.Uid == 0 {

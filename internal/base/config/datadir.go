@@ -1,37 +1,66 @@
 package config
 
 import (
+	"errors"
+	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // inEtcdLayout returns where a member keeps its files if nestsDataDir is set, given the value of --data-dir.
 func inEtcdLayout(dir string) string { return filepath.Join(dir, "member", "pontoon") }
 
 // LocateData returns the directory that contains a member's files, given the value of --data-dir. It is dir itself,
-// unless the member was created with etcd's settings.
-func LocateData(dir string) string {
-	if _, err := os.Stat(filepath.Join(inEtcdLayout(dir), "starts")); err == nil { // created with the log
-		return inEtcdLayout(dir)
+// unless the member was created with etcd's settings. If LocateData cannot find out, it returns dir and an error.
+func LocateData(dir string) (string, error) {
+	isNested, err := hasFile(inEtcdLayout(dir), "starts") // created with the log
+	if isNested {
+		return inEtcdLayout(dir), nil
 	}
-	return dir
+	return dir, err
+}
+
+// hasFile reports whether a data directory has a file. A guess after an error could make a member start without its
+// data.
+func hasFile(dir, name string) (bool, error) {
+	_, err := os.Stat(filepath.Join(dir, name))
+	switch {
+	case err == nil:
+		return true, nil
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
+		return false, nil
+	}
+	return false, fmt.Errorf("could not read the data directory: %w; check --data-dir, its owner and its disk", err)
 }
 
 // locateData sets DataDir and EtcdDir, given the value of --data-dir.
-func (c *Config) locateData(dir string) error {
-	c.DataDir = LocateData(dir)
+func (c *Config) locateData(dir string) (err error) {
+	c.DataDir, err = LocateData(dir)
+	if isUnexplained(err) {
+		return err
+	}
 	if !c.nestsDataDir && c.DataDir == dir {
 		return nil
 	}
 	c.DataDir = inEtcdLayout(dir)
 	c.EtcdDir = filepath.Dir(c.DataDir)
 
-	if _, err := os.Stat(filepath.Join(dir, "format")); err == nil {
+	hasOwnLayout, err := hasFile(dir, "format")
+	if hasOwnLayout {
 		return usageError("%s contains the files of a member that was started with Pontoon's flags; "+
 			"to use them with etcd's settings, stop the member and move them to %s", dir, c.DataDir)
 	}
+	if isUnexplained(err) {
+		return err
+	}
 	return nil
 }
+
+// isUnexplained reports whether err is an error other than a lack of permissions. Without permissions, the member
+// cannot open its directory either, and that error says who must own the files.
+func isUnexplained(err error) bool { return err != nil && !errors.Is(err, fs.ErrPermission) }
 
 // FlagDataDir returns the value of --data-dir.
 func (c *Config) FlagDataDir() string {

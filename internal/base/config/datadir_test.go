@@ -3,6 +3,7 @@ package config
 import (
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -34,4 +35,16 @@ func TestDataDirLayouts(t *testing.T) {
 	}
 	_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
 	wantUsageError(t, "etcd's settings", err, "move them to")
+}
+
+// Only a missing file means that a layout is not in use. A link to itself makes stat fail, even for root.
+func TestUnknownLayout(t *testing.T) {
+	for _, name := range []string{"member", "format"} {
+		dir := t.TempDir()
+		if err := os.Symlink(name, filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
+		_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
+		wantUsageError(t, "unreadable "+name, err, syscall.ELOOP.Error())
+	}
 }

@@ -302,3 +302,23 @@ func TestClonesCountTheirOwnPrefixes(t *testing.T) {
 		t.Errorf("the state counts prefixes of the lengths %v, want %v", s.usage.lengths, want)
 	}
 }
+
+// A full store accepts commands that add no keys. Kubernetes updates its objects with transactions.
+func TestGrowthOfTransactions(t *testing.T) {
+	s := NewState()
+	apply(t, s, Command{Op: OpPut, Key: "old", Value: []byte("12")})
+	update := TxnOp{Op: OpPut, Key: "old", Value: []byte("12345")}
+	create := TxnOp{Op: OpPut, Key: "new", Value: []byte("1")}
+	for name, c := range map[string]struct {
+		txn  Txn
+		want Usage
+	}{
+		"an update":           {Txn{Then: []TxnOp{update}}, Usage{Bytes: 3}},
+		"a new key if failed": {Txn{Then: []TxnOp{update}, Else: []TxnOp{create}}, Usage{Bytes: 4, Keys: 1}},
+		"a nested new key":    {Txn{Then: []TxnOp{update, {Op: OpTxn, Txn: &Txn{Then: []TxnOp{create}}}}}, Usage{Bytes: 7, Keys: 1}},
+	} {
+		if got := s.Growth(new(txn(c.txn))); got != c.want {
+			t.Errorf("%s: the growth is %+v, want %+v", name, got, c.want)
+		}
+	}
+}

@@ -166,6 +166,19 @@ func TestTokenCannotExceedItsRights(t *testing.T) {
 	}
 }
 
+// The new token could outlive the one that has created it.
+func TestExpiringTokenCannotCreateTokens(t *testing.T) {
+	s := NewState()
+	rights := Rights{Grants: []Grant{{Prefix: "a/", Write: true}}, Tokens: true}
+	apply(t, s, createToken("admin", 0, AllRights), createToken("lasting", 0, rights), createToken("expiring", time.Hour, rights))
+	for sender, want := range map[string]Refusal{"lasting": NotRefused, "expiring": RefusedForbidden} {
+		create := createToken("by-"+sender, time.Minute, writes("a/"))
+		if r := apply(t, s, by(s, sender, create))[0]; r.Refused != want {
+			t.Errorf("a token from %s: refused %d, want %d", sender, r.Refused, want)
+		}
+	}
+}
+
 // An anonymous client can create the first token, which must be able to create all others forever.
 // The principal of a deleted token must not get the rights of a new token with the same name.
 func TestFirstAndLastToken(t *testing.T) {

@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -187,6 +188,21 @@ func TestCheckFlags(t *testing.T) {
 		}
 		if strings.Contains(text, id.String()) {
 			t.Errorf("%+v: the error shows the private key: %v", c, err)
+		}
+	}
+}
+
+func TestBackupThatDiffersIsRejected(t *testing.T) {
+	dir := t.TempDir()
+	f, err := Stage(dir)
+	must(t, err)
+	defer f.Close()
+	_, err = f.WriteString("stored")
+	must(t, err)
+	for written, want := range map[string]error{"stored": nil, "written": errDiffers} {
+		sum := sha256.Sum256([]byte(written))
+		if err := readBack(t.Context(), f, filepath.Join(dir, "backup"), sum[:]); !errors.Is(err, want) {
+			t.Errorf("after writing %q, readBack returned %v, want %v", written, err, want)
 		}
 	}
 }

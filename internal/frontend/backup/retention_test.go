@@ -2,6 +2,8 @@ package backup
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -118,5 +120,26 @@ func TestLeftoverPartIsDeleted(t *testing.T) {
 	backUp(t, s)
 	if got := list(t, s.Dir); len(got) != 2 || got[0] != "notes.part" {
 		t.Errorf("the files are %q", got)
+	}
+}
+
+// Dir may be DefaultDir under another name. Each backup then counts once and by its path in Dir, which is how damaged
+// ones are recorded, even if the member cannot find out that the directories are the same.
+func TestDefaultDirUnderAnotherName(t *testing.T) {
+	for _, isRecognized := range []bool{true, false} {
+		s := schedule(t.TempDir())
+		s.DefaultDir = filepath.Join(t.TempDir(), "link")
+		must(t, os.Symlink(s.Dir, s.DefaultDir))
+		s.Disk = &fakeDisk{dirs: []string{s.DefaultDir}}
+		s.local.Store(isRecognized) // false has the same effect as a failed stat
+		write(t, s.Dir, named(1, "19991101T000000"))
+
+		inDir, err := listBackups(t.Context(), s.Dir)
+		must(t, err)
+		got, err := s.deletable(t.Context(), inDir)
+		must(t, err)
+		if len(got) != 1 || got[0].Name != inDir[0].Name {
+			t.Errorf("recognized: %t: the deletable backups are %v, want only %s", isRecognized, got, inDir[0].Name)
+		}
 	}
 }

@@ -3,7 +3,10 @@ package join
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"go.uber.org/zap"
@@ -114,5 +117,16 @@ func TestNewerDataIsRefused(t *testing.T) {
 			t.Errorf("afterward, Load returned %v, want a retired member: %t", err, retired)
 		}
 		must(t, d.Close())
+	}
+}
+
+// --force-new-cluster is ignored if there is no data, but not if the data cannot be examined.
+func TestForceWithUnreadableLock(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.Symlink("LOCK", filepath.Join(dir, "LOCK")); err != nil {
+		t.Fatal(err)
+	}
+	if err := ForceAtStart(t.Context(), dir, zap.NewNop()); !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("ForceAtStart returned %v, want the cause", err)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/codec"
@@ -22,11 +21,14 @@ const formatFile = "format"
 // checkFormat returns an error that wraps ErrRefused if dir has a different format. It changes nothing. isNew reports
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
+	isEtcds, etcdErr := hasEtcdData(dir)
 	found, err := readFormat(dir)
 	switch {
-	case hasEtcdData(dir):
+	case isEtcds:
 		return false, fmt.Errorf("%w: %s contains etcd's member directory and was left unchanged; to continue with "+
 			"etcd's data, use etcd's settings (see pontoon help etcd); otherwise, move that directory away", ErrRefused, dir)
+	case etcdErr != nil:
+		return false, dataDirError(dir, etcdErr)
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
 	case errors.Is(err, errBadFormat):
@@ -40,11 +42,13 @@ func checkFormat(dir string) (isNew bool, err error) {
 	return false, nil
 }
 
-func hasEtcdData(dir string) bool {
-	return slices.ContainsFunc([]string{"member/snap/db", "member/wal"}, func(name string) bool {
-		_, err := os.Lstat(filepath.Join(dir, name))
-		return err == nil
-	})
+func hasEtcdData(dir string) (bool, error) {
+	hasDatabase, databaseErr := exists(filepath.Join(dir, "member/snap/db"))
+	hasLog, logErr := exists(filepath.Join(dir, "member/wal"))
+	if databaseErr != nil {
+		return hasLog, databaseErr
+	}
+	return hasDatabase || hasLog, logErr
 }
 
 // readFormat returns the format of dir, or fs.ErrNotExist if the directory is new. Data without a format file has

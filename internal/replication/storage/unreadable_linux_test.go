@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"go.uber.org/zap"
+
 	"golang.org/x/sys/unix"
 
 	"pontoon/internal/testing/disktest"
@@ -122,5 +124,30 @@ func TestInstallWithUnreadableOldLog(t *testing.T) {
 	must(t, os.Symlink(d.oldWAL(), d.oldWAL())) // Following this link fails with ELOOP.
 	if last := openTestDir(t, d.Dir).mustLoad(t).Last(); last != 3 {
 		t.Errorf("the log ends at entry %d", last)
+	}
+}
+
+// Open does not guess whether a directory has data. A link to itself makes calls fail, even for root.
+func TestOpenWithUnknownContent(t *testing.T) {
+	for _, name := range []string{"wal", "member"} {
+		dir := t.TempDir()
+		must(t, openTestDir(t, dir).Close())
+		must(t, os.Symlink(name, filepath.Join(dir, name)))
+		d, err := Open(dir, 1, zap.NewNop())
+		if err == nil {
+			must(t, d.Close())
+		}
+		if !errors.Is(err, syscall.ELOOP) {
+			t.Errorf("if %s cannot be read, Open returned %v, want the cause", name, err)
+		}
+	}
+}
+
+// All steps of a start get the same answer, even if a call would fail in between.
+func TestExistsDoesNotLookAgain(t *testing.T) {
+	d := openTestDir(t, t.TempDir())
+	must(t, os.Symlink("wal", d.LogDir()))
+	if d.Exists() {
+		t.Error("after an error, an empty directory has data, want none")
 	}
 }
