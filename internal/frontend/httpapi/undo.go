@@ -25,6 +25,8 @@ type undoCall struct {
 	timeout  time.Duration // for each transaction
 	reserved int           // bytes of memory for the current transaction
 	done     api.Imported
+
+	skippedUnauthenticated bool // findBackup has passed over a backup that is not authenticated
 }
 
 // serveUndo serves GET and POST /v1/undo.

@@ -349,15 +349,25 @@ func TestPlanWarnsOfShortHistory(t *testing.T) {
 	}
 }
 
-// A backup that is not authenticated is skipped. The warning names it only to a client that may list the backups.
-func TestUndoSkipsUnauthenticatedBackup(t *testing.T) {
+// If a backup is not authenticated, an older one is used only if the request names its revision. The error names the
+// backups only to a client that may list them.
+func TestUndoStopsAtUnauthenticatedBackup(t *testing.T) {
 	h, _, backups := newOldMistake(t)
 	backups.all[1].err = frontend.ErrNotAuthenticated
 	for client, want := range map[string]string{asApp: "The backup of revision 4 is not", asRoot: "The backup /hidden/4 is not"} {
+		for _, method := range []string{"GET", "POST"} {
+			a := ask(t, h, method, "/v1/undo?prefix=a/&revision=5", "", strings.TrimSpace(client))
+			if a.Status != http.StatusGone || !strings.Contains(a.Body, want) || !strings.Contains(a.Body, "revision=3") {
+				t.Errorf("%s with an older backup: %d %s, want 410, %q and revision=3", method, a.Status, a.Body, want)
+			}
+			if client == asApp && strings.Contains(a.Body, "/hidden") {
+				t.Errorf("%s reveals the name of a backup: %s", method, a.Body)
+			}
+		}
 		var p api.Plan
-		askJSON(t, h, "GET", "/v1/undo?prefix=a/&revision=5", "", http.StatusOK, &p, strings.TrimSpace(client))
-		if p.Revision != 3 || len(p.Warnings) != 1 || !strings.HasPrefix(p.Warnings[0], want) {
-			t.Errorf("revision %d, warnings %q, want %q", p.Revision, p.Warnings, want)
+		askJSON(t, h, "GET", "/v1/undo?prefix=a/&revision=3", "", http.StatusOK, &p, strings.TrimSpace(client))
+		if p.Revision != 3 {
+			t.Errorf("the plan has revision %d, want the requested 3", p.Revision)
 		}
 		a := ask(t, h, "POST", "/v1/undo?prefix=a/&revision=4&base=8", "", strings.TrimSpace(client))
 		if a.Status != http.StatusGone || !strings.Contains(a.Body, want) {
