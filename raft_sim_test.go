@@ -51,7 +51,7 @@ func simSeeds() uint64 {
 // reintroduce the bugs and find new seeds.
 var keptSimSeeds = []uint64{
 	20, // on a slow link, a follower repeats its forwarded writes, or a leader its probes
-	46, // the same, or late responses to reads are discarded
+	98, // the same, or late responses to reads are discarded
 }
 
 // simulate runs one seed.
