@@ -27,14 +27,24 @@ import (
 // TestRunbook follows the procedures one after another on the same data, as an operator would over the years.
 func TestRunbook(t *testing.T) {
 	t.Parallel()
+	for name, lost := range map[string][]int{"one member replaced": {3}, "all members replaced": {1, 2, 3}} {
+		t.Run(name, func(t *testing.T) { followRunbook(t, lost) })
+	}
+}
+
+// followRunbook begins by replacing the lost machines, whose members get new IDs.
+func followRunbook(t *testing.T, lost []int) {
+	t.Parallel()
 	harness.Need(t, "minio", "age-keygen", "etcd", "etcdctl")
 	s := newMachines(t, 4)
 	s.migrateFromEtcd()
 	s.awaitHealthy(s.block("pontoon status"))
 	s.run("token create web")
 
-	s.Procs[3].Kill()
-	s.replace(3)
+	for _, id := range lost {
+		s.Procs[id].Kill()
+		s.replace(id)
+	}
 
 	s.do("sed -i '/^PONTOON_CLUSTER=/s|$|,4=https://10.0.0.4:12379|' pontoon.env")
 	s.install(4)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -265,5 +266,28 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 				waitForVoters(s, 1, 2, 3, 4)
 			}
 		})
+	}
+}
+
+// Members that were replaced have new IDs. After a move, their URLs no longer identify them either.
+func TestReplacedMembersMove(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 3)
+	s.Procs[1].Put("my-key", "hello")
+	for id := 1; id <= 3; id++ {
+		s.Procs[id].Kill()
+		harness.Must(t, os.RemoveAll(s.DataDir(id)))
+		s.Spawn(id, "--replace").WaitReady()
+	}
+	s.KillAll()
+	for id := 1; id <= 3; id++ {
+		s.Members[id-1].PeerURL = s.Peer(id + 3)
+	}
+	for id := 1; id <= 3; id++ {
+		s.Spawn(id, "--replace", "--moved")
+	}
+	for id := 1; id <= 3; id++ {
+		s.Procs[id].WaitReady()
+		s.Procs[id].Get("my-key", "hello")
 	}
 }
