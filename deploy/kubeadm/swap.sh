@@ -158,7 +158,7 @@ step_stop() {
 	await is_stopped "the member to stop"
 }
 
-# step_revert cancels step_install. It starts a stopped member without the mount, because the image may now have a newer
+# step_revert undoes step_install. It starts a stopped member without the mount, because the image may now have a newer
 # etcd than original/etcd.
 step_revert() {
 	[[ -f $data/member/snap/db ]] || fail "$data is not ready for etcd; unlock or restore its data first"

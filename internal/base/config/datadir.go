@@ -13,7 +13,8 @@ import (
 func inEtcdLayout(dir string) string { return filepath.Join(dir, "member", "pontoon") }
 
 // LocateData returns the directory that contains a member's files, given the value of --data-dir. It is dir itself,
-// unless the member was created with etcd's settings. If LocateData cannot find out, it returns dir and an error.
+// unless the member was created with etcd's settings. If LocateData cannot determine the layout, it returns dir and an
+// error.
 func LocateData(dir string) (string, error) {
 	isNested, err := hasFile(inEtcdLayout(dir), "starts") // created with the log
 	if isNested {
@@ -22,8 +23,8 @@ func LocateData(dir string) (string, error) {
 	return dir, err
 }
 
-// hasFile reports whether a data directory has a file. A guess after an error could make a member start without its
-// data.
+// hasFile reports whether a data directory contains the named file. It returns unexpected errors, because guessing
+// could make a member start without its data.
 func hasFile(dir, name string) (bool, error) {
 	_, err := os.Stat(filepath.Join(dir, name))
 	switch {
@@ -58,7 +59,7 @@ func (c *Config) locateData(dir string) (err error) {
 	return nil
 }
 
-// isUnexplained reports whether err is an error other than a lack of permissions. Without permissions, the member
+// isUnexplained reports whether err is an error other than a permission error. Without permission, the member
 // cannot open its directory either, and that error says who must own the files.
 func isUnexplained(err error) bool { return err != nil && !errors.Is(err, fs.ErrPermission) }
 

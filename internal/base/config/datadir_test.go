@@ -37,7 +37,7 @@ func TestDataDirLayouts(t *testing.T) {
 	wantUsageError(t, "etcd's settings", err, "move them to")
 }
 
-// Only a missing file means that a layout is not in use. A link to itself makes stat fail, even for root.
+// Only a missing file means that a layout is not in use. A symlink loop makes stat fail, even for root.
 func TestUnknownLayout(t *testing.T) {
 	for _, name := range []string{"member", "format"} {
 		dir := t.TempDir()

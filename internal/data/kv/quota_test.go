@@ -313,9 +313,9 @@ func TestGrowthOfTransactions(t *testing.T) {
 		txn  Txn
 		want Usage
 	}{
-		"an update":           {Txn{Then: []TxnOp{update}}, Usage{Bytes: 3}},
-		"a new key if failed": {Txn{Then: []TxnOp{update}, Else: []TxnOp{create}}, Usage{Bytes: 4, Keys: 1}},
-		"a nested new key":    {Txn{Then: []TxnOp{update, {Op: OpTxn, Txn: &Txn{Then: []TxnOp{create}}}}}, Usage{Bytes: 7, Keys: 1}},
+		"an update":         {Txn{Then: []TxnOp{update}}, Usage{Bytes: 3}},
+		"a new key in Else": {Txn{Then: []TxnOp{update}, Else: []TxnOp{create}}, Usage{Bytes: 4, Keys: 1}},
+		"a nested new key":  {Txn{Then: []TxnOp{update, {Op: OpTxn, Txn: &Txn{Then: []TxnOp{create}}}}}, Usage{Bytes: 7, Keys: 1}},
 	} {
 		if got := s.Growth(new(txn(c.txn))); got != c.want {
 			t.Errorf("%s: the growth is %+v, want %+v", name, got, c.want)

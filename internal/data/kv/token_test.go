@@ -166,7 +166,7 @@ func TestTokenCannotExceedItsRights(t *testing.T) {
 	}
 }
 
-// The new token could outlive the one that has created it.
+// The new token could outlive the token that created it.
 func TestExpiringTokenCannotCreateTokens(t *testing.T) {
 	s := NewState()
 	rights := Rights{Grants: []Grant{{Prefix: "a/", Write: true}}, Tokens: true}

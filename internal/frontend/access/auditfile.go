@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// AuditFile appends to the audit log. It follows the path of a regular file, because log rotation renames and deletes
-// files. Its methods are safe for concurrent use.
+// AuditFile appends to the audit log. If the log is a regular file, AuditFile reopens it when the path names a
+// different file, because log rotation renames and deletes files. Its methods are safe for concurrent use.
 type AuditFile struct {
 	path  string
 	limit func(*os.File) io.Writer
@@ -42,7 +42,7 @@ func (f *AuditFile) open() error {
 		return errors.Join(err, file.Close())
 	}
 	if f.mu.file != nil {
-		_ = f.mu.file.Close() // an error must not cost the next line, which goes to the new file
+		_ = f.mu.file.Close() // a failed close must not prevent writing the next line to the new file
 	}
 	f.mu.file = file
 	f.mu.info = info

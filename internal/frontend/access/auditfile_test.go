@@ -33,7 +33,7 @@ func TestAuditFileFollowsItsPath(t *testing.T) {
 	}
 }
 
-// A line that would go to a deleted file counts as an error, and the next line tries again.
+// Write fails if it cannot recreate a deleted file, and the next Write tries again.
 func TestAuditFileReportsMissingDirectory(t *testing.T) {
 	dir := t.TempDir()
 	f, err := OpenAuditFile(filepath.Join(dir, "audit.log"), func(f *os.File) io.Writer { return f })

@@ -123,8 +123,8 @@ func TestLeftoverPartIsDeleted(t *testing.T) {
 	}
 }
 
-// Dir may be DefaultDir under another name. Each backup then counts once and by its path in Dir, which is how damaged
-// ones are recorded, even if the member cannot find out that the directories are the same.
+// Dir may be DefaultDir under another name. Each backup then counts once, even if the member cannot tell that the
+// directories are the same. It is listed by its path in Dir, which is how damaged backups are recorded.
 func TestDefaultDirUnderAnotherName(t *testing.T) {
 	for _, isRecognized := range []bool{true, false} {
 		s := schedule(t.TempDir())

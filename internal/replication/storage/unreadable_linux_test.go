@@ -127,7 +127,7 @@ func TestInstallWithUnreadableOldLog(t *testing.T) {
 	}
 }
 
-// Open does not guess whether a directory has data. A link to itself makes calls fail, even for root.
+// Open does not guess whether a directory has data. A symlink loop makes calls fail, even for root.
 func TestOpenWithUnknownContent(t *testing.T) {
 	for _, name := range []string{"wal", "member"} {
 		dir := t.TempDir()
@@ -143,7 +143,7 @@ func TestOpenWithUnknownContent(t *testing.T) {
 	}
 }
 
-// All steps of a start get the same answer, even if a call would fail in between.
+// All startup steps get the same answer, even if a call would fail in between.
 func TestExistsDoesNotLookAgain(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
 	must(t, os.Symlink("wal", d.LogDir()))
