@@ -233,7 +233,9 @@ func (r *release) grow() {
 		r.writeValues(5, "")
 		r.applySettings("")
 		for _, pod := range []string{"pontoon-4", "pontoon-5"} {
-			r.do(strings.Replace(add, "10.0.0.4", pod+".pontoon-members", 1))
+			// As the guide says, a pod adds itself if its number was a removed member's ID.
+			r.do("{ " + strings.Replace(add, "10.0.0.4", pod+".pontoon-members", 1) + "} 2> errors || " +
+				"{ cat errors; grep -q 'already exists' errors; }")
 			r.do("kubectl wait --for=condition=Ready --timeout=5m pod/" + pod)
 		}
 		r.awaitVoters(5)
