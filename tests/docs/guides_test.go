@@ -18,25 +18,92 @@ import (
 // These tests run the commands in docs/security.md, docs/operations.md, docs/etcd.md and docs/move-from-etcd.md, on the
 // machines of machines_test.go.
 
-// TestSecurityGuide secures a cluster that starts without TLS, and then follows the other procedures.
+// newPlaintextCluster starts three members without TLS.
+func newPlaintextCluster(t *testing.T) *machines {
+	s := newMachines(t, 3)
+	s.run("go build", "cat > pontoon.env")
+	s.do(`PATH=$PWD:$PATH; sed -i 's/https:/http:/g; s/^PONTOON_SECRET_FILE=.*/PONTOON_INSECURE=yes/' pontoon.env`)
+	s.replace(1, 2, 3)
+	return s
+}
+
+// tlsSetup defines the clients of TestEnableTLS. A lock is held by creating the file NAME.held, and released by
+// deleting it.
+const tlsSetup = `
+	members=10.0.0.1:PORT,10.0.0.2:PORT,10.0.0.3:PORT
+	plain() { env -u PONTOON_SECRET_FILE PONTOON_ENDPOINTS=$(echo $members | sed s/PORT/9121/g) "$@"; }
+	etcd() { command etcdctl --command-timeout 1m --endpoints $(echo $members | sed s/PORT/2379/g) "$@"; }
+	echo 'touch $1.held; while [ -e $1.held ]; do sleep 0.1; done' > hold
+	hold() { name=$1; shift; "$@" -- sh hold $name > $name.log 2>&1 & holder=$!; until [ -e $name.held ]; do sleep 0.1; done; }
+	without_token() {
+		command curl -sk --retry 60 --retry-delay 1 -o /dev/null -w '%{http_code} ' -X PUT $1://10.0.0.2:9121/web/forged
+		command curl -sk --retry 60 --retry-delay 1 -o /dev/null -w '%{http_code}' -d '{"key":"aw=="}' $1://10.0.0.3:2379/v3/kv/put
+	}`
+
+// While a cluster moves to TLS, its clients keep their rights and their locks, and nobody gains any rights.
+func TestEnableTLS(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "etcdctl")
+	const accepted, rejected = "204 200", "401 400" // etcd reports a missing user name as an invalid argument
+	for name, start := range map[string]struct{ setup, withoutToken string }{
+		"open": {"token= user=", accepted},
+		"tokens required": {
+			`secret=$(plain pontoon token create admin --write '' --cluster --tokens)
+			token="--token $secret" user="--user admin:$secret"`,
+			rejected,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newPlaintextCluster(t)
+			s.do(tlsSetup + "\n" + start.setup)
+			s.do("hold http plain pontoon lock $token --ttl 1m web/http; http=$holder")
+			s.do("hold grpc etcd lock $user --ttl 60 web/grpc; grpc=$holder")
+			const listLocks = "plain pontoon ls $token web/http; plain pontoon ls $token web/grpc"
+			locks := s.operator.run(listLocks)
+
+			steps := s.section("security", "Enable TLS and authentication")
+			check := func() {
+				t.Helper()
+				s.do("without_token http # → " + start.withoutToken)
+				s.do("plain pontoon put $token web/a 1; etcd $user put web/b 1")
+				s.do("for id in $(etcd $user lease list | sed 1d); do etcd $user lease keep-alive --once $id; done | wc -l # → 2")
+			}
+			s.doWithSSH(steps[0])
+			s.doWithSSH(steps[1])
+			check()
+			s.awaitHealthy(steps[2])
+			s.do(strings.Replace(steps[3], "curl", "command curl", 1))
+			check()
+			s.follow("security", "Give an application a token")
+			check()
+			if got := s.operator.run(listLocks); got != locks || len(strings.Fields(got)) != 2 {
+				t.Errorf("the locks are %q, want these two: %q", got, locks)
+			}
+			s.do("rm http.held grpc.held; wait $http; wait $grpc")
+
+			if start.withoutToken == accepted {
+				s.do(steps[4])
+			}
+			s.do("pontoon get web/a --endpoints 10.0.0.2:9121; pontoon get web/a --endpoints 10.0.0.3:9121") // they catch up
+			s.do("without_token http # → " + rejected)
+			s.doWithSSH(steps[5])
+			s.do(strings.Replace(steps[6], "curl", "command curl", 1))
+			s.do("without_token https # → " + rejected)
+			s.awaitHealthy("pontoon status")
+		})
+	}
+}
+
+// TestSecurityGuide follows the procedures for a cluster that has a secret.
 func TestSecurityGuide(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "openssl")
 	s := newMachines(t, 3)
 	s.run("go build", "cat > pontoon.env")
-	s.do(`PATH=$PWD:$PATH; sed -i 's/https:/http:/g; s/^PONTOON_SECRET_FILE=.*/PONTOON_INSECURE=yes/' pontoon.env`)
 	s.replace(1, 2, 3)
-	s.do("pontoon token create anonymous --write '' --cluster --tokens --endpoints 10.0.0.1:9121")
-
-	steps := s.section("security", "Enable TLS and authentication")
-	s.doWithSSH(steps[0])
-	s.doWithSSH(steps[1])
-	s.awaitHealthy(steps[2])
+	s.awaitHealthy(s.block("pontoon status"))
 	s.follow("security", "Give an application a token")
-	s.do("curl http://10.0.0.1:9121/web/greeting # → hello")
-	s.doWithSSH(steps[3])
-	s.followAdvice(sectionText(t, "security", "Enable TLS and authentication"))
-	s.do("command curl -s --cacert ca.pem https://10.0.0.1:9121/web/greeting # → Unauthenticated…")
 	s.awaitHealthy(s.section("security", "Protect the peer port")[0])
 
 	s.follow("security", "Turn on the audit log")

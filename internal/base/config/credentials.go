@@ -19,7 +19,7 @@ type Credentials struct {
 	SecretFile   string
 	Clients      Certificate // for the client port, and for the peer port if Peers is empty
 	Peers        Certificate
-	Insecure     bool     // accept connections from other machines without TLS and tokens
+	Insecure     bool     // accept connections without TLS, and clients without a token until tokens are required
 	AuditLog     string   // file with one line for each change; optional
 	AllowedHosts []string // more host names under which clients may access this member
 	// CertAuth is the name of the token for client certificates without a pontoon:// URI, or CommonName. If it is
@@ -70,7 +70,8 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.CertAuth, "client-cert-auth", c.CertAuth,
 		"`token` whose rights apply to any client certificate from --ca, or cn to use the certificate's common name (default off)")
 	fs.BoolVar(&c.Insecure, "insecure", false,
-		"accept connections without TLS and tokens, from other machines too; with --secret-file, accept both kinds")
+		"accept connections without TLS, also from other machines and with --secret-file; "+
+			"clients need no token until the first one is created")
 	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")
 	const usage = "comma-separated host `names` under which clients reach this member; they are added to its certificate"
 	fs.Func("allowed-hosts", usage, func(s string) error {

@@ -98,3 +98,49 @@ func TestRestoredUserGainsNoRights(t *testing.T) {
 		t.Errorf("the user has the roles %q", user.Roles)
 	}
 }
+
+// newOpenStore returns a member with a secret and --insecure.
+func newOpenStore(t *testing.T, tokens ...kv.Token) *tokenStore {
+	s := newTokenStore(t, true, tokens...)
+	s.access.Open = true
+	return s
+}
+
+// While a cluster moves to TLS, the first token does not lock out the clients that have none.
+func TestFirstTokenMustBeAnonymous(t *testing.T) {
+	s := newOpenStore(t)
+	if got := s.as(t, "root", 400, "POST /v1/tokens", `{"name":"web"}`); !strings.Contains(got, "token create anonymous") {
+		t.Errorf("the refusal is %s, want the command that creates anonymous", got)
+	}
+	s.as(t, "root", 201, "POST /v1/tokens", `{"name":"anonymous"}`)
+	s.as(t, "root", 201, "POST /v1/tokens", `{"name":"web"}`)
+	newOpenStore(t, adminToken).as(t, "root", 201, "POST /v1/tokens", `{"name":"web"}`)
+}
+
+// A write that follows the first token in the log succeeds if, and only if, that token gives everyone all rights.
+func TestWriteDuringFirstToken(t *testing.T) {
+	for name, want := range map[string]int{kv.AnonymousName: 201, "admin": 503} {
+		s := newOpenStore(t)
+		s.OnAccepted = func() {
+			s.OnAccepted = func() {}
+			s.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: name, Rights: kv.AllRights}})
+		}
+		if a := ask(t, s, "PUT", "/v1/kv/k", "v"); a.Status != want {
+			t.Errorf("after the token %s, the write returned %d %s, want %d", name, a.Status, a.Body, want)
+		}
+	}
+}
+
+// With --insecure, a backup of protected keys is accepted only if the cluster then requires tokens.
+func TestRestoreIntoOpenCluster(t *testing.T) {
+	source := newTokenStore(t, false, adminToken)
+	source.as(t, "admin", 201, "PUT /v1/kv/k", "v")
+	backup := source.as(t, "admin", 200, "GET /v1/kv?tokens", "")
+
+	s := newOpenStore(t)
+	s.as(t, "root", 400, "POST /v1/kv?restore&tokens=false", backup)
+	s.as(t, "root", 200, "POST /v1/kv?restore", backup)
+	if a := ask(t, s, "GET", "/v1/kv/k", ""); a.Status != 401 {
+		t.Errorf("after the restore, a read without a token returned %d, want 401", a.Status)
+	}
+}
