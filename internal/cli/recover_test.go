@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -264,5 +266,30 @@ func TestRecoverWarnsOfLearners(t *testing.T) {
 	const want = "pontoon members add --learner http://127.0.0.1:4"
 	if code != 0 || !strings.Contains(stderr, want) || strings.Count(stderr, "--learner") != 1 {
 		t.Errorf("exit code %d and %q, want 0 and one warning with %q", code, stderr, want)
+	}
+}
+
+// A path that cannot be examined may be a device or a good backup, so no command replaces it.
+func TestUnreadablePathIsKept(t *testing.T) {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
+	defer member.Close()
+	dir := t.TempDir()
+	_, secret, _ := runCommand(t, "secret")
+	secretFile, loop := filepath.Join(dir, "secret"), filepath.Join(dir, "LOCK")
+	if err := errors.Join(os.WriteFile(secretFile, []byte(secret), 0o600), os.Symlink(loop, loop)); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{
+		{"backup", loop, "--endpoints", member.URL},
+		{"ca", "issue", "web", loop, "--secret-file", secretFile},
+		{"verify", loop},
+		{"recover", "--data-dir", dir, "--yes"},
+	} {
+		if code, _, stderr := runCommand(t, args...); code == 0 || !strings.Contains(stderr, "symbolic links") {
+			t.Errorf("%s: exit code %d and %q, want a failure with the cause", args[0], code, stderr)
+		}
+	}
+	if err := becomeOwner(dir); os.Geteuid() == 0 && err == nil {
+		t.Error("becomeOwner returned no error, want the cause; root would create files that the member cannot open")
 	}
 }

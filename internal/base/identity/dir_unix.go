@@ -32,16 +32,19 @@ func InspectDataDir(dir string) error {
 
 func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 	info, err := os.Stat(dir)
-	above, aboveErr := os.Stat(filepath.Join(dir, "..")) // if dir is a symbolic link, this is the parent of its target
-	if err != nil || aboveErr != nil {
-		return nil // storage.Open creates it, or returns an error with a hint
+	if err != nil {
+		return unlessOpenExplains(err)
+	}
+	above, err := os.Stat(filepath.Join(dir, "..")) // if dir is a symbolic link, this is the parent of its target
+	if err != nil {
+		return unlessOpenExplains(err)
 	}
 	if stat(info).Dev != stat(above).Dev {
 		return nil
 	}
 
-	results := []error{checkOwner(dir, info, created)}
-	entries, _ := os.ReadDir(dir) // after an error, storage.Open returns one with a hint
+	entries, err := os.ReadDir(dir)
+	results := []error{checkOwner(dir, info, created), unlessOpenExplains(err)}
 	for _, e := range entries {
 		info, err := e.Info()
 		if err == nil {
@@ -63,6 +66,15 @@ func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 		}
 	}
 	return otherOwner
+}
+
+// unlessOpenExplains returns err, unless storage.Open will create the directory or meet the same error, for which it
+// has a hint. Other errors may not occur again, so ignoring them would skip the check.
+func unlessOpenExplains(err error) error {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
+		return nil
+	}
+	return err
 }
 
 func stat(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }

@@ -762,3 +762,14 @@ func BenchmarkListPage(b *testing.B) {
 		h.ServeHTTP(w, r)
 	}
 }
+
+// Counts and exports reject any option that is added to lists until they handle it. Here, that option is ttl.
+func TestNewListOptionIsRejected(t *testing.T) {
+	for name, serve := range map[string]func(*Call) error{"count": (*Call).serveCount, "export": (*Call).serveExport} {
+		c := &Call{}
+		c.opt.given = optTTL
+		if err := serve(c); err == nil || !strings.Contains(err.Error(), "ttl cannot be combined") {
+			t.Errorf("%s returned %v, want an error that names the option", name, err)
+		}
+	}
+}

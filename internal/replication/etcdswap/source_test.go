@@ -458,3 +458,14 @@ func TestUnclearDirectories(t *testing.T) {
 	must(t, os.RemoveAll(d.path("snap")))
 	wantRefusal(false, "but not its database")
 }
+
+// The first advice for a log that cannot be read is to retry, because the member's data may be intact.
+func TestUnreadableLog(t *testing.T) {
+	d := newEtcdFiles().write(t)
+	segment := filepath.Join(d.path(logDir), "0000000000000001-0000000000000100.wal")
+	must(t, os.Symlink(segment, segment))
+	_, err := d.Open()
+	if text := fmt.Sprint(err); !strings.Contains(text, "symbolic links") || !strings.Contains(text, "then retry") {
+		t.Errorf("Open returned %v, want the cause and the advice to retry", err)
+	}
+}

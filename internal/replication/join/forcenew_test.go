@@ -130,3 +130,16 @@ func TestForceWithUnreadableLock(t *testing.T) {
 		t.Errorf("ForceAtStart returned %v, want the cause", err)
 	}
 }
+
+// Repeating a recovery that was interrupted while it exchanged the files needs no --id.
+func TestForceAfterInterruptedExchange(t *testing.T) {
+	dir := newFakeCluster(t, 1).cfg.DataDir
+	must(t, os.Mkdir(filepath.Join(dir, "alone"), 0o700))
+	for _, name := range []string{"wal", "snap"} {
+		must(t, os.Rename(filepath.Join(dir, name), filepath.Join(dir, "alone", name)))
+	}
+	must(t, os.RemoveAll(filepath.Join(dir, "synced")))
+	if _, err := ForceNewCluster(t.Context(), dir, 0, zap.NewNop()); !errors.Is(err, errNothingToForce) {
+		t.Errorf("ForceNewCluster returned %v, want %v", err, errNothingToForce)
+	}
+}
