@@ -269,7 +269,7 @@ func TestRecoverWarnsOfLearners(t *testing.T) {
 	}
 }
 
-// A path that cannot be examined may be a device or a good backup, so no command replaces it.
+// A path that cannot be examined may be a device or a valid backup, so no command replaces it.
 func TestUnreadablePathIsKept(t *testing.T) {
 	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
 	defer member.Close()

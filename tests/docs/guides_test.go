@@ -27,8 +27,8 @@ func newPlaintextCluster(t *testing.T) *machines {
 	return s
 }
 
-// tlsSetup defines the clients of TestEnableTLS. A lock is held by creating the file NAME.held, and released by
-// deleting it.
+// tlsSetup defines the clients of TestEnableTLS. A client creates the file NAME.held once it holds its lock, and
+// releases the lock when the file is deleted.
 const tlsSetup = `
 	members=10.0.0.1:PORT,10.0.0.2:PORT,10.0.0.3:PORT
 	plain() { env -u PONTOON_SECRET_FILE PONTOON_ENDPOINTS=$(echo $members | sed s/PORT/9121/g) "$@"; }
@@ -40,7 +40,7 @@ const tlsSetup = `
 		command curl -sk --retry 60 --retry-delay 1 -o /dev/null -w '%{http_code}' -d '{"key":"aw=="}' $1://10.0.0.3:2379/v3/kv/put
 	}`
 
-// While a cluster moves to TLS, its clients keep their rights and their locks, and nobody gains any rights.
+// While a cluster is migrating to TLS, its clients keep their rights and their locks, and nobody gains any rights.
 func TestEnableTLS(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "etcdctl")
@@ -85,7 +85,7 @@ func TestEnableTLS(t *testing.T) {
 			if start.withoutToken == accepted {
 				s.do(steps[4])
 			}
-			s.do("pontoon get web/a --endpoints 10.0.0.2:9121; pontoon get web/a --endpoints 10.0.0.3:9121") // they catch up
+			s.do("pontoon get web/a --endpoints 10.0.0.2:9121; pontoon get web/a --endpoints 10.0.0.3:9121") // wait for them to catch up
 			s.do("without_token http # → " + rejected)
 			s.doWithSSH(steps[5])
 			s.do(strings.Replace(steps[6], "curl", "command curl", 1))

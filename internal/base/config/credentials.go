@@ -70,8 +70,8 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.CertAuth, "client-cert-auth", c.CertAuth,
 		"`token` whose rights apply to any client certificate from --ca, or cn to use the certificate's common name (default off)")
 	fs.BoolVar(&c.Insecure, "insecure", false,
-		"accept connections without TLS, also from other machines and with --secret-file; "+
-			"clients need no token until the first one is created")
+		"accept connections without TLS, even from other machines and even with --secret-file; "+
+			"clients need no token until the first token is created")
 	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")
 	const usage = "comma-separated host `names` under which clients reach this member; they are added to its certificate"
 	fs.Func("allowed-hosts", usage, func(s string) error {

@@ -68,8 +68,8 @@ func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 	return otherOwner
 }
 
-// unlessOpenExplains returns err, unless storage.Open will create the directory or meet the same error, for which it
-// has a hint. Other errors may not occur again, so ignoring them would skip the check.
+// unlessOpenExplains returns err, unless storage.Open will create the directory or report the same error with a hint.
+// Other errors might not recur, so ignoring them would skip the check.
 func unlessOpenExplains(err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
 		return nil

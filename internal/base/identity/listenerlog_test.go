@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// A member that rejects a leader that was added in its absence names both remedies.
+// If a member rejects a leader that was added while the member was offline, the log message names both remedies.
 func TestUnknownLeaderAdvice(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	conn, _ := net.Pipe()

@@ -11,7 +11,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// replayingTokens apply their log only when a request waits for the replay.
+// replayingTokens applies its log only when a request waits for the replay.
 type replayingTokens struct {
 	stateTokens
 	log []kv.Command
@@ -51,7 +51,8 @@ func TestOpenMemberRequiresTokens(t *testing.T) {
 	}
 }
 
-// A request that began before the first token continues only as long as anonymous has all rights.
+// A request that began before the first token was created continues only as long as the token "anonymous" has all
+// rights.
 func TestRequestContinuesAsAnonymous(t *testing.T) {
 	readOnly := kv.Rights{Grants: []kv.Grant{{}}}
 	for name, last := range map[string]kv.Command{
@@ -68,7 +69,7 @@ func TestRequestContinuesAsAnonymous(t *testing.T) {
 			put := kv.Command{Op: kv.OpPut, Key: "k"}
 			c.Sign(&put)
 			if err := c.StillAllowed(); (err == nil) != want || state.Allowed(&put) != want {
-				t.Errorf("anonymous was %s: StillAllowed returned %v, and Allowed %t; want access: %t",
+				t.Errorf("anonymous was %s: StillAllowed returned %v and Allowed returned %t; want access: %t",
 					when, err, state.Allowed(&put), want)
 			}
 		}
@@ -76,5 +77,15 @@ func TestRequestContinuesAsAnonymous(t *testing.T) {
 		check("created", true)
 		state.Apply(2, &kv.Batch{Commands: []kv.Command{last}}, nil)
 		check(name, false)
+	}
+}
+
+// Clients without a token may use all slots for as long as they have all rights.
+func TestAnonymousKeepsItsLimits(t *testing.T) {
+	for want, rights := range map[string]kv.Rights{"": kv.AllRights, "anonymous@1": {Cluster: true}} {
+		c := Caller{Token: &kv.Token{Name: Anonymous, Principal: "anonymous@1", Rights: rights}}
+		if got := c.Principal(); got != want {
+			t.Errorf("with the rights %+v, Principal returned %q, want %q", rights, got, want)
+		}
 	}
 }

@@ -106,7 +106,7 @@ func newOpenStore(t *testing.T, tokens ...kv.Token) *tokenStore {
 	return s
 }
 
-// While a cluster moves to TLS, the first token does not lock out the clients that have none.
+// While a cluster is migrating to TLS, creating the first token does not lock out clients without a token.
 func TestFirstTokenMustBeAnonymous(t *testing.T) {
 	s := newOpenStore(t)
 	if got := s.as(t, "root", 400, "POST /v1/tokens", `{"name":"web"}`); !strings.Contains(got, "token create anonymous") {
@@ -126,7 +126,7 @@ func TestWriteDuringFirstToken(t *testing.T) {
 			s.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: name, Rights: kv.AllRights}})
 		}
 		if a := ask(t, s, "PUT", "/v1/kv/k", "v"); a.Status != want {
-			t.Errorf("after the token %s, the write returned %d %s, want %d", name, a.Status, a.Body, want)
+			t.Errorf("after the token %s was created, the write returned %d %s, want %d", name, a.Status, a.Body, want)
 		}
 	}
 }
@@ -142,5 +142,20 @@ func TestRestoreIntoOpenCluster(t *testing.T) {
 	s.as(t, "root", 200, "POST /v1/kv?restore", backup)
 	if a := ask(t, s, "GET", "/v1/kv/k", ""); a.Status != 401 {
 		t.Errorf("after the restore, a read without a token returned %d, want 401", a.Status)
+	}
+}
+
+// A backup from a migration to TLS does not open a secured cluster unless the request allows that.
+func TestRestoreKeepsClusterClosed(t *testing.T) {
+	source := newOpenStore(t, kv.Token{Name: kv.AnonymousName, Rights: kv.AllRights})
+	source.as(t, "root", 201, "PUT /v1/kv/k", "v")
+	backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
+	for query, want := range map[string]int{"": 401, "&tokens": 401, "&allow_anonymous": 200} {
+		s := newTokenStore(t, true)
+		result := s.as(t, "root", 200, "POST /v1/kv?restore"+query, backup)
+		got := ask(t, s, "GET", "/v1/kv/k", "").Status
+		if got != want || strings.Contains(result, "--allow-anonymous") != (want == 401) {
+			t.Errorf("restore%s returned %s, and then a read without a token returned %d; want %d", query, result, got, want)
+		}
 	}
 }

@@ -763,7 +763,7 @@ func BenchmarkListPage(b *testing.B) {
 	}
 }
 
-// Counts and exports reject any option that is added to lists until they handle it. Here, that option is ttl.
+// Counts and exports reject a new list option until they support it. Here, ttl stands in for the new option.
 func TestNewListOptionIsRejected(t *testing.T) {
 	for name, serve := range map[string]func(*Call) error{"count": (*Call).serveCount, "export": (*Call).serveExport} {
 		c := &Call{}

@@ -100,6 +100,12 @@ func (im *importer) restoreTokens() error {
 		im.done.Tokens = done
 		return nil
 	}
+	if im.opensCluster() {
+		done.Skipped = "the token anonymous would give everyone all rights; " +
+			"to accept this, add --allow-anonymous (allow_anonymous=true)"
+		im.done.Tokens = done
+		return nil
+	}
 	res, err := im.propose(im.tokenCommand())
 	switch {
 	case res.Refused == kv.RefusedCondition:

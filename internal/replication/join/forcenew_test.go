@@ -131,7 +131,7 @@ func TestForceWithUnreadableLock(t *testing.T) {
 	}
 }
 
-// Repeating a recovery that was interrupted while it exchanged the files needs no --id.
+// Repeating a recovery that was interrupted while it was swapping the files does not require --id.
 func TestForceAfterInterruptedExchange(t *testing.T) {
 	dir := newFakeCluster(t, 1).cfg.DataDir
 	must(t, os.Mkdir(filepath.Join(dir, "alone"), 0o700))
