@@ -189,9 +189,10 @@ func TestDeployImage(t *testing.T) {
 	dir := t.TempDir()
 	buildah := fmt.Sprintf("buildah --storage-driver vfs --root %[1]s/images --runroot %[1]s/run", dir)
 	script := strings.ReplaceAll(`
+		go mod download
 		BUILDAH from --name go scratch
 		BUILDAH copy go /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-		BUILDAH config --env GOMODCACHE=/modules --env GOCACHE=/cache --env GOTMPDIR=/cache go
+		BUILDAH config --env GOMODCACHE=/modules --env GOCACHE=/cache --env GOTMPDIR=/cache --env PATH=/usr/local/go/bin go
 		BUILDAH commit go golang
 		BUILDAH build --isolation chroot -t pontoon --build-arg GO_IMAGE=localhost/golang -v "$(go env GOROOT):/usr/local/go:ro" \
 			-v "$(go env GOMODCACHE):/modules" -v "$(go env GOCACHE):/cache" `+build+`
@@ -224,9 +225,10 @@ func TestDeployImage(t *testing.T) {
 	p.WaitReady()
 	p.Put("my-key", "hello")
 	p.Stop()
-	if files, err := filepath.Glob(root + "/*"); err != nil || len(files) != 3 {
-		t.Errorf("the image contains %v, want 3 files: %v", files, err)
+	if files, err := filepath.Glob(root + "/*"); err != nil || len(files) != 4 {
+		t.Errorf("the image contains %v, want 4 files: %v", files, err)
 	}
+	checkLicenses(t, harness.ReadFile(t, root+"/LICENSE"))
 	if _, err := os.Stat(root + "/data/wal"); err != nil {
 		t.Errorf("the data is not in /data: %v", err)
 	}

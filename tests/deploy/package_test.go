@@ -127,6 +127,8 @@ func TestPackage(t *testing.T) {
 		}
 	}
 
+	checkLicenses(t, harness.RunTool(t, "sh", "-c", `dpkg-deb --fsys-tarfile "$0" | tar -xO ./usr/share/doc/pontoon/copyright`, debs[0]))
+
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to install a package")
 	}
@@ -164,4 +166,20 @@ func TestDeployAlerts(t *testing.T) {
 	t.Parallel()
 	harness.RunTool(t, "promtool", "check", "rules", "../../deploy/alerts.yml")
 	harness.RunTool(t, "promtool", "test", "rules", "../../deploy/alerts_test.yml")
+}
+
+// checkLicenses checks that a release's license file includes each kind of file that its dependencies require.
+func checkLicenses(t *testing.T, text string) {
+	t.Helper()
+	for _, file := range []string{
+		"Go/LICENSE",
+		"google.golang.org/grpc/NOTICE.txt",
+		"github.com/minio/md5-simd/LICENSE.Golang",     // a second license
+		"github.com/klauspost/compress/s2/LICENSE",     // in a subdirectory
+		"github.com/inconshreveable/mousetrap/LICENSE", // only for Windows
+	} {
+		if !strings.Contains(text, "\n"+file+"\n") {
+			t.Errorf("the licenses lack %s", file)
+		}
+	}
 }
