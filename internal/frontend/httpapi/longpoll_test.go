@@ -143,3 +143,18 @@ func TestLongPollReadFails(t *testing.T) {
 		t.Errorf("waiting for creation: status %d", a.Status)
 	}
 }
+
+// The time that a long poll waits does not count as latency.
+func TestLongPollLatency(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, _ := newReferenceAPI(t, testLimits())
+		c := pipeServer(t, h)
+		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
+		c.Response("GET")
+		synctest.Wait()
+		const want = `pontoon_http_request_duration_seconds_bucket{method="GET",route="/v1/kv/{key}",le="1"} 1`
+		if got := ask(t, h, "GET", "/metrics", "").Body; !strings.Contains(got, want) {
+			t.Errorf("the metrics are\n%s\nwant %s", got, want)
+		}
+	})
+}
