@@ -1,10 +1,8 @@
 package api
 
-import "pontoon/internal/base/jsonstring"
-
 // StreamJSON appends the event to dst as a JSON object. For spill, see [Entry.StreamJSON].
 func (e *Event) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
-	dst = jsonstring.Append(append(dst, `{"type":`...), e.Type)
+	dst = appendString(append(dst, `{"type":`...), e.Type)
 	dst = e.Entry.StreamJSON(append(dst, `,"entry":`...), spill)
 	if e.Prev != nil {
 		dst = e.Prev.StreamJSON(append(dst, `,"prev":`...), spill)

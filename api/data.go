@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"time"
 	"unicode/utf8"
-
-	"pontoon/internal/base/jsonstring"
 )
 
 // Entry is one key in responses and watches. In JSON, the key is "key" if it is valid UTF-8, and
@@ -37,7 +35,7 @@ func (e *Entry) AppendJSON(dst []byte) []byte { return e.StreamJSON(dst, nil) }
 // StreamJSON equals AppendJSON.
 func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 	if utf8.ValidString(e.Key) { // avoids a copy of the key
-		dst = jsonstring.Append(append(dst, `{"key":`...), e.Key)
+		dst = appendString(append(dst, `{"key":`...), e.Key)
 	} else {
 		dst = streamBytes(append(dst, '{'), "key", []byte(e.Key), nil)
 	}
@@ -91,7 +89,7 @@ const spillEvery = 3 << 9
 // `"name_b64":"base64"`. For spill, see [Entry.StreamJSON].
 func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) []byte {
 	dst = append(append(dst, '"'), name...)
-	encode := jsonstring.AppendEscaped[[]byte]
+	encode := appendEscaped[[]byte]
 	if utf8.Valid(b) {
 		dst = append(dst, `":"`...)
 	} else {

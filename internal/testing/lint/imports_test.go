@@ -60,11 +60,11 @@ var importRules = []struct {
 	{"package rpcconn sees only frames and budgets, so it needs neither gRPC nor etcd", func(from, to string) bool {
 		return from == "internal/frontend/rpcconn" && within(to, "google.golang.org", "go.etcd.io", "internal/frontend/etcdapi")
 	}},
+	{"package api is below all groups, because the lowest one imports it", func(from, to string) bool {
+		return from == "api" && group(to) >= 0
+	}},
 	{"the Go client adds no dependencies to other programs", func(from, to string) bool {
-		client := []string{
-			"client", "api",
-			"internal/base/bom", "internal/base/jsonstring", "internal/base/secret", "internal/base/shell",
-		}
+		client := []string{"client", "api", "internal/base/bom", "internal/base/secret", "internal/base/shell"}
 		first, _, _ := strings.Cut(to, "/")
 		return within(from, client...) && !within(to, client...) && (first == "internal" || strings.Contains(first, "."))
 	}},

@@ -1,17 +1,18 @@
-// Package jsonstring encodes JSON strings without allocating.
-package jsonstring
+package api
+
+// This file encodes JSON strings without allocating.
 
 const hexDigits = "0123456789abcdef"
 
-// Append appends s, which must be valid UTF-8, as a JSON string (RFC 8259, section 7). It escapes only what has to be
-// escaped.
-func Append[T string | []byte](dst []byte, s T) []byte {
-	return append(AppendEscaped(append(dst, '"'), s), '"')
+// appendString appends s, which must be valid UTF-8, as a JSON string (RFC 8259, section 7). It escapes only what has
+// to be escaped.
+func appendString[T string | []byte](dst []byte, s T) []byte {
+	return append(appendEscaped(append(dst, '"'), s), '"')
 }
 
-// AppendEscaped appends s without the quotes. It works byte by byte, so text can be escaped in chunks, even if a chunk
+// appendEscaped appends s without the quotes. It works byte by byte, so text can be escaped in chunks, even if a chunk
 // ends in the middle of a character.
-func AppendEscaped[T string | []byte](dst []byte, s T) []byte {
+func appendEscaped[T string | []byte](dst []byte, s T) []byte {
 	plain := 0 // start of the bytes that have not been copied yet
 	for i := range len(s) {
 		c := s[i]
