@@ -122,3 +122,10 @@ func TestUnsignedBackups(t *testing.T) {
 		t.Errorf("with --ignore-signature: exit code %d, %q", code, stderr)
 	}
 }
+
+// The shell completes file names unless the last line of the completions forbids that.
+func TestBackupCompletesPaths(t *testing.T) {
+	if _, stdout, _ := runCommand(t, "__complete", "backup", "night"); stdout != ":0\n" {
+		t.Errorf("the completions are %q, want only the default directive :0", stdout)
+	}
+}

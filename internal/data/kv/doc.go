@@ -36,14 +36,20 @@
 //	codec.go        the format of log entries
 //	validate.go     which commands are valid
 //	rights.go       which commands a token may send
+//	credentials.go  whether the credentials that a member has accepted are still valid
 //	quota.go        token quotas, which withinQuota checks
 //	subject.go      what the audit log records about a command
 //	records.go      the tree of the current entries
+//	trees.go        the interfaces that hide the B-trees, to keep builds fast
+//	skip.go         how far revisions and lease IDs jump after a loss of data
 //	history.go      the commands that shorten the history
 //	view.go         reads
 //	timers.go       the deadlines of leases, tokens and stored results
 //	snapshot.go     the format of snapshots
 //	digest.go       how replicas compare their states
+//	check.go        verifies that the parts of a state agree with each other
+//	tokenbackup.go  tokens in backups
+//	txnmemory.go    estimates the memory that a transaction needs
 //	load.go         creates a state from the data of another store
 //
 // txn.go, lease.go, renewal.go, token.go, user.go, idempotency.go and replay.go each implement one feature.
