@@ -15,8 +15,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests run the commands in docs/security.md, docs/operations.md, docs/etcd.md and docs/move-from-etcd.md, on the
-// machines of machines_test.go.
+// These tests run the commands in docs/security.md, docs/operations.md, docs/etcd.md, docs/move-from-etcd.md and
+// docs/back-to-etcd.md, on the machines of machines_test.go.
 
 // newPlaintextCluster starts three members without TLS.
 func newPlaintextCluster(t *testing.T) *machines {
@@ -108,7 +108,7 @@ func TestSecurityGuide(t *testing.T) {
 
 	s.follow("security", "Turn on the audit log")
 	s.changeSettings()
-	s.follow("security", "Change the rights of a token", "Issue a client certificate", "Revoke compromised credentials")
+	s.follow("security", "Change the rights of a token", "Issue a client certificate", narrowLeak)
 	poll.Until(t, "a line in the audit log", func() bool {
 		return strings.Contains(s.operator.run("cat 10.0.0.*/var/log/pontoon/audit.log"), "web")
 	})
@@ -134,6 +134,7 @@ func (s *machines) rotateSecret() {
 			poll.Until(s.T, "the end of the step", func() bool { return strings.Count(p.Stderr(), "credentials have changed") > i })
 		}
 	}
+	s.do("pontoon status --secret-file old.secret --timeout 2s > /dev/null 2>&1 || echo rejected # → rejected")
 }
 
 // issueCertificates creates the authority own.pem, and a certificate that is valid for the first three machines and for
@@ -272,13 +273,15 @@ func TestSwapGuide(t *testing.T) {
 	s.awaitBackup(1, "before")
 	s.runOn(1, s.block("ls /var/backups/pontoon-etcd"))
 
-	s.runOn(1, s.section(page, "Go back to etcd")[0])
-	steps := s.section(page, "Export Pontoon's data")
+	const back = "back-to-etcd"
+	s.runOn(1, s.section(back, "Stop the members")[0])
+	s.runOn(1, s.section(back, "If the swap did not finish")[0])
+	steps := s.section(back, "Export Pontoon's data")
 	s.runOn(1, steps[0])
 	printed := s.shells[0].run(s.localPaths(1, steps[1]))
 	s.runOn(1, "token="+harness.Submatches(`--initial-cluster-token (\S+)`, printed)[0])
 	s.runOn(1, strings.ReplaceAll(steps[2], "https://10.0.1.1", "http://10.0.0.1"))
-	s.runOn(1, s.section(page, "Start etcd again")[0])
+	s.runOn(1, s.section(back, "Start etcd again")[0])
 	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/health", "")
 	s.runOn(1, "etcdctl get --prefix '' --print-value-only # → 2\n# → 1")
 }

@@ -186,7 +186,7 @@ func (r *release) update() {
 func (r *release) replaceVolume() {
 	r.withoutFailedWrites(func() {
 		before := r.do("pontoon members | grep pontoon-3 | cut -d ' ' -f 1")
-		r.do(r.block("runbook", "Replace a lost machine", "kubectl delete pvc"))
+		r.do(r.block("runbook", "Replace a volume in Kubernetes", "kubectl delete pvc"))
 		r.awaitVoters(3)
 		if after := r.do("pontoon members | grep pontoon-3 | cut -d ' ' -f 1"); after == before {
 			r.T.Errorf("the member in pod 3 still has the ID %s, want a new one", after)
@@ -203,7 +203,7 @@ func (r *release) awaitVoters(n int) {
 
 // recoverMember recovers the member with the newest log, which has all acknowledged writes.
 func (r *release) recoverMember() {
-	const heading = "Recover from losing the majority"
+	const heading = "Recover in Kubernetes"
 	recovery := func(pod int) string {
 		return strings.Replace(r.block("runbook", heading, "keep=1"), "keep=1", fmt.Sprint("keep=", pod), 1)
 	}
@@ -279,11 +279,11 @@ func (r *release) rotateSecret() {
 // revokeToken follows the steps for a leak that rotateSecret does not already cover.
 func (r *release) revokeToken() {
 	r.do("cp web.token old.token")
-	r.do(r.block("security", revokeHeading, "--new-secret"))
+	r.do(r.block("security", narrowLeak, "--new-secret"))
 	r.checkRejected("old.token")
 	r.giveCredentials()
 
-	differences := sectionText(r.T, "helm", revokeHeading)
+	differences := sectionText(r.T, "helm", "Revoke compromised credentials")
 	r.do(harness.Submatches("`([^`]*pontoon ca issue[^`]*)`", differences)[0])
 	r.do("grep 'PRIVATE KEY' web.pem")
 }

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"net"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -15,13 +16,20 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-const revokeHeading = "Revoke compromised credentials"
+// The headings of the two procedures in docs/security.md.
+const (
+	narrowLeak = "Revoke an application's credentials"
+	wideLeak   = "Lock out an attacker with wider access"
+)
 
 // A leak is a scenario in which an attacker has one kind of credential. Each cluster has the tokens web and admin, and
 // the user alice. All commands run in the operator's shell, with the functions in leakSetup.
 type leak struct {
 	name   string
-	row    string   // how the credential's row in the guide's table starts; empty for the example above the table
+	wide   bool     // whether it needs the procedure for wider access
+	when   string   // in that procedure, the start of the condition that applies, if any
+	first  int      // in that procedure, the first step that is needed
+	row    string   // in the other procedure, the start of the credential's row in the table; empty for a token
 	owner  string   // the token or user that NAME stands for in that row
 	steal  string   // commands that obtain the credential
 	probes []string // commands that use the credential; see checkAccess
@@ -52,14 +60,15 @@ var leaks = []leak{
 	},
 	{
 		name:   "admin token",
-		row:    "credentials that can manage",
+		wide:   true,
+		when:   "If a token",
 		steal:  "cp admin.token stolen",
 		probes: []string{"with_token stolen"},
 		admin:  "--token $(cat stolen)",
 	},
 	{
 		name: "cluster secret",
-		row:  "the cluster secret",
+		wide: true,
 		// The holder of the secret can issue a certificate like the member's.
 		steal:  "pontoon token > stolen; pontoon ca issue root root.pem; pontoon ca issue web web.pem; " + stealKey,
 		probes: []string{"with_token stolen", "write --cert root.pem", "write --cert web.pem", "as_peer"},
@@ -68,7 +77,8 @@ var leaks = []leak{
 	},
 	{
 		name:   "data directory",
-		row:    "a data directory",
+		wide:   true,
+		when:   "If a machine or a data directory",
 		steal:  stealKey,
 		probes: []string{"as_peer", "log_in alice weak"},
 		admin:  "--token $(pontoon token)", // stands in for the commands that a member can propose
@@ -76,7 +86,8 @@ var leaks = []leak{
 	},
 	{
 		name:   "own certificate",
-		row:    "the key of a member's or",
+		wide:   true,
+		when:   "If you use your own certificates",
 		steal:  "cat member.pem member.key > stolen.pem",
 		probes: []string{"as_peer", "write --cert stolen.pem"},
 		admin:  "--token $(pontoon token)",
@@ -85,7 +96,8 @@ var leaks = []leak{
 	},
 	{
 		name:   "backup",
-		row:    "a backup",
+		wide:   true,
+		first:  7,
 		steal:  `pontoon backup - | grep '"token":"alice"'`,
 		probes: []string{"log_in alice weak"}, // guessed from its hash
 	},
@@ -121,10 +133,6 @@ var backDoors = []struct{ create, probe string }{
 func TestLeakedCredentials(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "etcdctl")
-	rows := harness.Submatches(`(?m)^\| (.*)$`, sectionText(t, "security", revokeHeading))[1:]
-	if len(rows) != len(leaks)-1 {
-		t.Errorf("the guide's table has %d rows, but this test covers %d", len(rows), len(leaks)-1)
-	}
 	for _, l := range leaks {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
@@ -148,15 +156,30 @@ func TestLeakedCredentials(t *testing.T) {
 			}
 			s.checkAccess(l, true)
 
-			if l.row == "" {
-				s.follow("security", revokeHeading)
-			} else {
-				row := harness.Submatches(`(?m)^\| `+l.row+`.*?\|(.*)$`, sectionText(t, "security", revokeHeading))
-				s.followAdvice(strings.ReplaceAll(strings.Join(row, ""), "NAME", l.owner))
-			}
+			s.revoke(l)
 			s.checkAccess(l, false)
 			s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat admin.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 		})
+	}
+}
+
+// revoke follows the procedure for a leak.
+func (s *machines) revoke(l leak) {
+	s.T.Helper()
+	switch {
+	case l.wide:
+		steps := regexp.MustCompile(`(?m)^\*\*\d\. `).Split(sectionText(s.T, "security", wideLeak), -1)
+		for _, step := range steps[max(l.first, 1):] {
+			applies := l.when != "" && strings.HasPrefix(step, l.when)
+			if applies || !strings.HasPrefix(step, "If ") {
+				s.followAdvice(step)
+			}
+		}
+	case l.row != "":
+		row := harness.Submatches(`(?m)^\| `+l.row+`.*?\|(.*)$`, sectionText(s.T, "security", narrowLeak))
+		s.followAdvice(strings.ReplaceAll(strings.Join(row, ""), "NAME", l.owner))
+	default:
+		s.follow("security", narrowLeak)
 	}
 }
 
@@ -198,10 +221,6 @@ func (s *machines) followAdvice(text string) {
 			s.rotateSecret()
 		case step == "#replace-your-authority":
 			s.replaceAuthority()
-		case step == "#reset-all-tokens-and-passwords":
-			s.followAdvice(sectionText(s.T, "security", "Reset all tokens and passwords"))
-		case step == "#remove-unknown-members":
-			s.followAdvice(sectionText(s.T, "security", "Remove unknown members"))
 		case step == "runbook.md#replace-a-lost-machine":
 			s.Kill(3)
 			s.replace(3)

@@ -162,7 +162,7 @@ func TestDowngradeGuide(t *testing.T) {
 	s.run("token create web")
 	s.do("cp pontoon pontoon-older")
 
-	steps := s.section("runbook", "Go back after the level has risen")
+	steps := s.section("operations", "Go back after the level has risen")
 	s.do(steps[0])
 	s.runOnEach(steps[1])
 	s.start(1, 2, 3)
@@ -176,7 +176,7 @@ func TestDowngradeGuide(t *testing.T) {
 func TestGrowSingleMember(t *testing.T) {
 	t.Parallel()
 	s := newMachines(t, 3)
-	steps := s.section("runbook", "Grow one member to three machines")
+	steps := s.section("operations", "Grow one member to three machines")
 	start := func(id int, command string) {
 		if p := s.Procs[id]; p != nil {
 			p.Stop()

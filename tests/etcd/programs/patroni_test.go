@@ -118,7 +118,7 @@ func TestPatroniWithUser(t *testing.T) {
 	}
 }
 
-// Patroni moves from etcd to Pontoon and back, as in docs/move-from-etcd.md, while PostgreSQL keeps running.
+// Patroni moves from etcd to Pontoon and back, as in docs/etcd-reference.md, while PostgreSQL keeps running.
 func TestPatroniMigration(t *testing.T) {
 	p := newPatroni(t)
 	p.must(os.Chown(p.pair, int(p.user.Uid), int(p.user.Gid)))
