@@ -91,8 +91,9 @@ func (e *exitError) Error() string { return e.text }
 
 // Main runs a command in the form that Command returns, and returns the exit code.
 func Main(ctx context.Context, version string, command []string, stdout, stderr io.Writer) int {
-	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE still
-	// ends the others, as in pontoon ls | head. Unlike signal.Ignore, signal.Notify does not affect child processes.
+	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE
+	// still ends the others, as in pontoon ls | head. Unlike signal.Ignore, signal.Notify does not affect child
+	// processes.
 	if slices.Contains([]string{"backup", "restore", "undo", "lock", "register"}, command[0]) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
@@ -202,7 +203,8 @@ func Args(commandLine []string) []string {
 	return commandLine[1:]
 }
 
-// etcdCommand provides the help, the version and the subcommands of pontoon etcd. Package config parses a member's flags.
+// etcdCommand provides the help, the version and the subcommands of pontoon etcd. Package config parses a member's
+// flags.
 func etcdCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "etcd [etcd flags]",
@@ -215,7 +217,7 @@ such as PONTOON_BACKUP_DIR, or PONTOON_LISTEN_CLIENT for the console and the who
 
 If the data directory is from etcd 3.5 to 3.7 or from etcdutl snapshot restore, the member continues with its data,
 once a majority of the members run Pontoon. Run pontoon etcd check first, while etcd is still running. See
-docs/move-from-etcd.md for the steps, and docs/back-to-etcd.md for the way back.
+docs/move-from-etcd.md for the steps, and docs/back-to-etcd.md for how to go back.
 
 Commands such as pontoon status, history, undo and backup work at the member's client URL, with the
 flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user. See docs/etcd.md for details.

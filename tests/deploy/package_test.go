@@ -179,7 +179,7 @@ func checkLicenses(t *testing.T, text string) {
 		"github.com/inconshreveable/mousetrap/LICENSE", // only for Windows
 	} {
 		if !strings.Contains(text, "\n"+file+"\n") {
-			t.Errorf("the licenses lack %s", file)
+			t.Errorf("the license file does not include %s", file)
 		}
 	}
 }
