@@ -168,6 +168,28 @@ func TestDeployAlerts(t *testing.T) {
 	harness.RunTool(t, "promtool", "test", "rules", "../../deploy/alerts_test.yml")
 }
 
+// The dashboard shows a lost majority as a drop, and does not show clients that wait for a lock as slow responses.
+func TestDeployDashboard(t *testing.T) {
+	t.Parallel()
+	dashboard := harness.ReadFile(t, "../../deploy/dashboard.json")
+	query := func(metric string) string { // as a JSON string, which is also valid YAML
+		quoted := harness.Submatches(`"expr": (".*`+metric+`.*")}`, dashboard)[0]
+		return strings.NewReplacer("$job", "p", "$__rate_interval", "5m").Replace(quoted)
+	}
+	harness.RunTool(t, "promtool", "test", "rules", harness.WriteFile(t, t.TempDir(), "test.yml", `
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'pontoon_connected_voters{job="p"}', values: '1x5'}
+      - {series: 'pontoon_is_leader{job="p"}', values: '0x5'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="p", grpc_method="Lock", le="30"}', values: '0+1x5'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="p", grpc_method="Lock", le="+Inf"}', values: '0+1x5'}
+    promql_expr_test:
+      - {eval_time: 5m, expr: `+query("pontoon_connected_voters")+`, exp_samples: [{labels: '{}', value: 0}]}
+      - {eval_time: 5m, expr: `+query("grpc_server_handling_seconds")+`, exp_samples: []}
+`))
+}
+
 // checkLicenses checks that a release's license file includes each kind of file that its dependencies require.
 func checkLicenses(t *testing.T, text string) {
 	t.Helper()
