@@ -190,7 +190,7 @@ type Imported struct {
 	// FirstRevision is the revision of the first key that an undo changed. It is zero for an import.
 	FirstRevision int64 `json:"first_revision,omitempty"`
 
-	Tokens *RestoredTokens `json:"tokens,omitempty"` // only if a backup has unexpired tokens that the cluster lacked
+	Tokens *RestoredTokens `json:"tokens,omitempty"` // only for a restore of a backup with tokens
 }
 
 // History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first.

@@ -12,10 +12,15 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// This file finds what an operator may want to change in the configuration. Such advice does not affect the verdict.
+// This file finds what an operator may want to change, mostly in the configuration. Such advice does not affect the verdict.
 
 // advice returns the advice that is not about a particular member.
 func (s survey) advice() (all []string) {
+	someAreDown := len(s.statuses()) < len(s)
+	if someAreDown && s.outage() == "" && len(s.cutOff()) == 0 { // otherwise, the verdict names the next step
+		all = append(all, "start each member that is not responding, or check the network; "+
+			`if a member's disk is lost, see "Replace a lost machine" in docs/runbook.md`)
+	}
 	if advice := s.backupAdvice(); advice != "" {
 		all = append(all, advice)
 	}

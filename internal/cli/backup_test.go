@@ -113,7 +113,7 @@ func TestUnsignedBackups(t *testing.T) {
 	t.Setenv("PONTOON_SECRET_FILE", secretFile)
 	for _, command := range []string{"verify", "restore"} {
 		code, _, stderr := runCommand(t, command, dir)
-		if code != 1 || strings.Count(stderr, "skipped a backup: "+dir) != 2 || !strings.Contains(stderr, "--ignore-signature") {
+		if code != 1 || strings.Count(stderr, "skipped a backup: "+dir) != 2 || !strings.Contains(stderr, "know is genuine") {
 			t.Errorf("%s: exit code %d, %q", command, code, stderr)
 		}
 	}

@@ -212,6 +212,7 @@ var (
 		"?force=true", "--force",
 		"allow_anonymous=true", "--allow-anonymous",
 		"?timeout=", "--timeout",
+		"with revision=", "with --revision ",
 		`"grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`, "--write "+shell.Quote("")+" --cluster --tokens",
 		"send the whole backup again", "run the same command again",
 	)

@@ -60,8 +60,32 @@ before it changes anything. Keys with a lease or TTL, such as locks, are listed 
 				c.PrintErrln("to include keys with a lease or TTL, add --leased")
 			}
 		}
-		return c.printTable(list, c.actionTable(list.Items, time.Now()))
+		if err := c.printTable(list, c.actionTable(list.Items, time.Now())); err != nil {
+			return err
+		}
+		if revision, isFull := nextRevision(list, *limit); isFull {
+			c.PrintErrf("the list has reached its limit; for earlier changes, repeat the command with --revision %d%s\n",
+				revision, insteadOfBefore(c))
+		}
+		return nil
 	})
+}
+
+// nextRevision reports whether a list has reached its limit and, if so, returns the revision at which the next page
+// starts. Rows overlap, so a list is complete only back to the earliest end of a row, not to the earliest start.
+func nextRevision(list api.Actions, limit int) (revision int64, isFull bool) {
+	if len(list.Items) < limit {
+		return 0, false
+	}
+	return list.Items[len(list.Items)-1].LastRevision - 1, true
+}
+
+// insteadOfBefore returns the end of a hint that suggests --revision, which cannot be combined with --before.
+func insteadOfBefore(c *call) string {
+	if c.Flag("before").Changed {
+		return " instead of --before"
+	}
+	return ""
 }
 
 func (c *call) actions(q url.Values) (list api.Actions, err error) {
@@ -137,7 +161,7 @@ func author(a *api.Action) string {
 	if a.Expired {
 		return "lease expiry"
 	}
-	return oneLine(cmp.Or(a.By, "unknown"))
+	return shell.QuoteASCII(cmp.Or(a.By, "unknown"))
 }
 
 // describeAction returns what an action did, such as "deleted 500 keys under app/".

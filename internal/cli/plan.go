@@ -190,13 +190,16 @@ func (g *planGroup) subfolders() (names []string) {
 	return names
 }
 
+// narrowSelectionHint says how to see the keys or values that do not fit in a plan.
+const narrowSelectionHint = "to see more, select fewer keys with --prefix or --match"
+
 func (g *planGroup) keyLines() string {
 	var b strings.Builder
 	for _, e := range g.Items {
 		fmt.Fprintf(&b, "      %s\n", oneLine(e.Key))
 	}
 	if more := g.Count - len(g.Items); more > 0 {
-		fmt.Fprintf(&b, "      and %s more\n", humanize.Comma(int64(more)))
+		fmt.Fprintf(&b, "      and %s more; %s\n", humanize.Comma(int64(more)), narrowSelectionHint)
 	}
 	return b.String()
 }

@@ -43,7 +43,11 @@ func formatDifferences(p *api.Plan, complete bool) string {
 		omitted--
 	}
 	if omitted > 0 {
-		lines = append(lines, "  not shown: "+countKeys(omitted))
+		hint := "--dry-run shows more"
+		if complete {
+			hint = narrowSelectionHint
+		}
+		lines = append(lines, "  not shown: "+countKeys(omitted)+"; "+hint)
 	}
 	return strings.Join(lines, "\n") + "\n"
 }

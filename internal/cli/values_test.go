@@ -33,7 +33,10 @@ func TestCreatedKeysDoNotHideOverwrittenOnes(t *testing.T) {
 	plan := api.Plan{Create: api.PlanKeys{Count: 500}, Overwrite: api.PlanKeys{Count: 1}}
 	plan.Values = slices.Repeat([]api.PlanValue{{Key: "a", Restored: new("x")}}, 20)
 	plan.Values = append(plan.Values, api.PlanValue{Key: "z", Current: new("lost"), Restored: new("x")})
-	for complete, end := range map[bool]string{false: "not shown: 492 keys\n", true: "not shown: 480 keys\n"} {
+	for complete, end := range map[bool]string{
+		false: "not shown: 492 keys; --dry-run shows more\n",
+		true:  "not shown: 480 keys; to see more, select fewer keys with --prefix or --match\n",
+	} {
 		if got := formatDifferences(&plan, complete); !strings.Contains(got, "- lost") || !strings.HasSuffix(got, end) {
 			t.Errorf("got:\n%swant the overwritten value, and %s", got, end)
 		}

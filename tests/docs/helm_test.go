@@ -286,6 +286,18 @@ func (r *release) revokeToken() {
 	differences := sectionText(r.T, "helm", "Revoke compromised credentials")
 	r.do(harness.Submatches("`([^`]*pontoon ca issue[^`]*)`", differences)[0])
 	r.do("grep 'PRIVATE KEY' web.pem")
+
+	r.do("cp web.token old.token; pontoon token create 'web ' --write ''")
+	for _, command := range harness.Submatches("`(kubectl rollout [^`]*)`", differences) {
+		r.do(command)
+	}
+	r.do(r.block("security", wideLeak, "pontoon token delete"))
+	if remaining := r.do("pontoon token list"); remaining != "" {
+		r.T.Errorf("the remaining tokens are %q, want none", remaining)
+	}
+	r.checkRejected("old.token")
+	r.do(r.block("helm", "Deploy with Helm", "pontoon status"))
+	r.giveCredentials()
 }
 
 // checkRejected checks that the cluster rejects the token in a file.

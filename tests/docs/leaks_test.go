@@ -3,15 +3,24 @@
 package docs
 
 import (
+	"context"
 	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
 	"net"
+	"net/http"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"pontoon/api"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -25,17 +34,18 @@ const (
 // A leak is a scenario in which an attacker has one kind of credential. Each cluster has the tokens web and admin, and
 // the user alice. All commands run in the operator's shell, with the functions in leakSetup.
 type leak struct {
-	name   string
-	wide   bool     // whether it needs the procedure for wider access
-	when   string   // in that procedure, the start of the condition that applies, if any
-	first  int      // in that procedure, the first step that is needed
-	row    string   // in the other procedure, the start of the credential's row in the table; empty for a token
-	owner  string   // the token or user that NAME stands for in that row
-	steal  string   // commands that obtain the credential
-	probes []string // commands that use the credential; see checkAccess
-	admin  string   // the flags with which the attacker creates backDoors, if the credential allows that
-	hasKey bool     // whether the attacker has stolen.pem, a certificate and key for the third machine
-	ownCA  bool     // whether the members use certificates from the operator's authority
+	name     string
+	wide     bool     // whether it needs the procedure for wider access
+	when     string   // in that procedure, the start of the condition that applies, if any
+	skips    []int    // in that procedure, the steps that do not apply
+	row      string   // in the other procedure, the start of the credential's row in the table; empty for a token
+	owner    string   // the token or user that NAME stands for in that row
+	steal    string   // commands that obtain the credential
+	probes   []string // commands that use the credential; see checkAccess
+	admin    string   // the flags with which the attacker creates backDoors, if the credential allows that
+	hasKey   bool     // whether the attacker has stolen.pem, a certificate and key for the third machine
+	ownCA    bool     // whether the members use certificates from the operator's authority
+	noSecret bool     // whether the cluster has neither a secret nor TLS
 }
 
 var leaks = []leak{
@@ -61,10 +71,18 @@ var leaks = []leak{
 	{
 		name:   "admin token",
 		wide:   true,
-		when:   "If a token",
 		steal:  "cp admin.token stolen",
 		probes: []string{"with_token stolen"},
 		admin:  "--token $(cat stolen)",
+	},
+	{
+		name:     "admin token without a secret",
+		wide:     true,
+		skips:    []int{4},
+		steal:    "cp admin.token stolen; etcdctl user add root:weak; etcdctl user grant-role root root",
+		probes:   []string{"with_token stolen", "log_in root weak"},
+		admin:    "--token $(cat stolen)",
+		noSecret: true,
 	},
 	{
 		name: "cluster secret",
@@ -97,7 +115,7 @@ var leaks = []leak{
 	{
 		name:   "backup",
 		wide:   true,
-		first:  7,
+		skips:  []int{3, 4, 5},
 		steal:  `pontoon backup - | grep '"token":"alice"'`,
 		probes: []string{"log_in alice weak"}, // guessed from its hash
 	},
@@ -105,26 +123,39 @@ var leaks = []leak{
 
 const stealKey = "cp 10.0.0.3/var/lib/pontoon/tls/member.pem stolen.pem"
 
+// The commands in one of these constants precede leakSetup.
+const (
+	withSecret = `scheme=https tls='--ca ca.pem'
+		pontoon token create admin --write '' --cluster --tokens > admin.token
+		alias etcdctl='etcdctl --command-timeout 1m --endpoints 10.0.0.1:2379 --cacert ca.pem --user root:$(pontoon token)'`
+	withoutSecret = `scheme=http tls=
+		export PONTOON_ENDPOINTS=10.0.0.1:9121,10.0.0.2:9121,10.0.0.3:9121
+		pontoon token create admin --write '' --cluster --tokens > admin.token
+		export PONTOON_TOKEN=$(cat admin.token)
+		pontoon token create web --write web/; pontoon put web/greeting hello
+		alias etcdctl='etcdctl --command-timeout 1m --endpoints 10.0.0.1:2379 --user admin:$PONTOON_TOKEN'`
+)
+
 const leakSetup = `
-	pontoon token create admin --write '' --cluster --tokens > admin.token
-	alias etcdctl='etcdctl --command-timeout 1m --endpoints 10.0.0.1:2379 --cacert ca.pem --user root:$(pontoon token)'
 	etcdctl role add writer; etcdctl role grant-permission writer --prefix readwrite web/
 	etcdctl user add alice:weak; etcdctl user grant-role alice writer
 
 	request() { command curl -sSk -m 20 -o response -w 'status %{http_code}' "$@" || true; }
-	write() { request -X PUT "$@" https://10.0.0.1:9121/web/forged; }
+	write() { request -X PUT "$@" $scheme://10.0.0.1:9121/web/forged; }
 	with_token() { write -H "Authorization: Bearer $(cat $1)"; }
-	log_in() { request -d "{\"name\":\"$1\",\"password\":\"$2\"}" https://10.0.0.1:2379/v3/auth/authenticate; }
+	log_in() { request -d "{\"name\":\"$1\",\"password\":\"$2\"}" $scheme://10.0.0.1:2379/v3/auth/authenticate; }
 	as_peer() { request --cert stolen.pem https://10.0.0.1:12379/raft/probing; }`
 
 // backDoors lists the back doors that an attacker with all rights can create, and the commands that use them.
 var backDoors = []struct{ create, probe string }{
 	{"attacker token create spare --write '' > spare", "with_token spare"},
+	{`attacker token create --write '' -- '-web \ "*" ' > odd`, "with_token odd"},
+	{"attacker token create .. --write '' > dots", "with_token dots"},
 	{"attacker token update web --new-secret --overlap 8760h > second", "with_token second"},
 	{"attacker token create anonymous --write web/", "write"},
 	{"etcdctl user add mallory:secret", "log_in mallory secret"},
 	{
-		"attacker members add --learner https://10.0.0.9:12379",
+		"attacker members add --learner $scheme://10.0.0.9:12379",
 		"pontoon members | grep -q 10.0.0.9 && echo status 200 || echo status 404",
 	},
 }
@@ -132,34 +163,101 @@ var backDoors = []struct{ create, probe string }{
 // The steps for each kind of leaked credential end the attacker's access, including access that the attacker has added.
 func TestLeakedCredentials(t *testing.T) {
 	t.Parallel()
-	harness.Need(t, "etcdctl")
+	harness.Need(t, "etcdctl", "jq")
 	for _, l := range leaks {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
-			s := newMachines(t, 3)
-			s.run("go build", "cat > pontoon.env")
-			s.replace(1, 2, 3)
-			s.awaitHealthy(s.block("pontoon status"))
-			s.run("token create web")
-			s.do(leakSetup)
-			if l.ownCA {
-				s.useOwnAuthority()
-			}
-
-			s.do(l.steal)
+			s := newClusterWithLeak(t, l)
+			stopAttack := func() {}
 			if l.admin != "" {
-				s.do(`attacker() { env -u PONTOON_SECRET_FILE pontoon "$@" --ca ca.pem ` + l.admin + "; }")
+				s.do(`attacker() { env -u PONTOON_SECRET_FILE pontoon $tls ` + l.admin + ` "$@"; }`)
 				for _, door := range backDoors {
 					s.do(door.create)
 					l.probes = append(l.probes, door.probe)
 				}
 			}
 			s.checkAccess(l, true)
+			if l.admin != "" {
+				stopAttack = s.keepCreatingTokens()
+				l.probes = append(l.probes, "with_token latest")
+			}
 
 			s.revoke(l)
+			stopAttack()
 			s.checkAccess(l, false)
-			s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat admin.token)" https://10.0.0.2:9121/web/greeting # → hello`)
+			s.do(`curl -k -H "Authorization: Bearer $(cat admin.token)" $scheme://10.0.0.2:9121/web/greeting # → hello`)
 		})
+	}
+}
+
+// newClusterWithLeak starts a cluster, and lets the attacker obtain the credential.
+func newClusterWithLeak(t *testing.T, l leak) (s *machines) {
+	if l.noSecret {
+		s = newPlaintextCluster(t)
+		s.do(withoutSecret)
+	} else {
+		s = newMachines(t, 3)
+		s.run("go build", "cat > pontoon.env")
+		s.replace(1, 2, 3)
+		s.awaitHealthy(s.block("pontoon status"))
+		s.run("token create web")
+		s.do(withSecret)
+	}
+	s.do(leakSetup)
+	if l.ownCA {
+		s.useOwnAuthority()
+	}
+	s.do(l.steal)
+	return s
+}
+
+// keepCreatingTokens starts an attacker whose connection was open before the firewall blocked new ones. The attacker
+// keeps replacing its administrator token, faster than the operator can list and delete it. stop ends the attack, and
+// writes the attacker's last token to the file "latest".
+func (s *machines) keepCreatingTokens() (stop func()) {
+	s.T.Helper()
+	token := s.operator.run("attacker token create moving-0 --write '' --cluster --tokens")
+	tokensURL := s.operator.run("echo $scheme://10.0.0.1:9121/v1/tokens")
+	var hasConnected atomic.Bool
+	transport := &http.Transport{
+		TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			if hasConnected.Swap(true) {
+				return nil, errors.New("blocked by the firewall")
+			}
+			return s.Dial(ctx, network, address)
+		},
+	}
+	ctx, cancel := context.WithCancel(s.T.Context())
+	send := func(method, url, body string) (created api.Token) {
+		request, _ := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body)) // the arguments are valid
+		request.Header.Set("Authorization", "Bearer "+token)
+		if response, err := transport.RoundTrip(request); err == nil {
+			defer response.Body.Close()
+			text, _ := io.ReadAll(response.Body)
+			_ = json.Unmarshal(text, &created) // a failed request has no token
+		}
+		return created
+	}
+
+	var replacements atomic.Int64
+	var attack sync.WaitGroup
+	attack.Go(func() {
+		const admin = `{"name":"moving-%d","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`
+		for i := 1; ctx.Err() == nil; i++ {
+			if created := send(http.MethodPost, tokensURL, fmt.Sprintf(admin, i)); created.Token != "" {
+				token = created.Token
+				send(http.MethodDelete, fmt.Sprint(tokensURL, "/moving-", i-1), "")
+				replacements.Add(1)
+			}
+			time.Sleep(5 * time.Millisecond) // leaves CPU time for the members
+		}
+	})
+	poll.Until(s.T, "the attacker to create tokens", func() bool { return replacements.Load() > 1 })
+	return func() {
+		cancel()
+		attack.Wait()
+		harness.WriteFile(s.T, s.Dir, "latest", token)
 	}
 }
 
@@ -168,19 +266,64 @@ func (s *machines) revoke(l leak) {
 	s.T.Helper()
 	switch {
 	case l.wide:
-		steps := regexp.MustCompile(`(?m)^\*\*\d\. `).Split(sectionText(s.T, "security", wideLeak), -1)
-		for _, step := range steps[max(l.first, 1):] {
-			applies := l.when != "" && strings.HasPrefix(step, l.when)
-			if applies || !strings.HasPrefix(step, "If ") {
-				s.followAdvice(step)
-			}
-		}
+		s.lockOut(l)
 	case l.row != "":
 		row := harness.Submatches(`(?m)^\| `+l.row+`.*?\|(.*)$`, sectionText(s.T, "security", narrowLeak))
-		s.followAdvice(strings.ReplaceAll(strings.Join(row, ""), "NAME", l.owner))
+		s.followAdvice(l, strings.ReplaceAll(strings.Join(row, ""), "NAME", l.owner))
 	default:
 		s.follow("security", narrowLeak)
 	}
+}
+
+// lockOut follows the numbered steps of the procedure for wider access.
+func (s *machines) lockOut(l leak) {
+	s.T.Helper()
+	text, _, _ := strings.Cut(sectionText(s.T, "security", wideLeak), "The procedure differs")
+	for number, step := range regexp.MustCompile(`(?m)^\*\*\d\. `).Split(text, -1) {
+		meetsCondition := !strings.HasPrefix(step, "If ") || (l.when != "" && strings.HasPrefix(step, l.when))
+		if number == 0 || !meetsCondition || slices.Contains(l.skips, number) {
+			continue
+		}
+		if strings.Contains(step, "restart the members") {
+			s.runOnEach("systemctl restart pontoon")
+		}
+		if strings.Contains(step, "```sh") {
+			s.deleteTokens(l, readmeBlocks(s.T, step))
+		} else {
+			s.followAdvice(l, step)
+		}
+	}
+}
+
+// deleteTokens pastes the commands for both kinds of clusters, twice. Neither the wrong commands nor the repetition may
+// lock out the operator or erase the saved rights.
+func (s *machines) deleteTokens(l leak, blocks []readmeBlock) {
+	s.T.Helper()
+	for _, b := range slices.Concat(blocks, blocks) {
+		s.do(b.text)
+	}
+	want := "[]"
+	if l.noSecret {
+		want = s.operator.run(`echo "[\"$admin\",\"root\"]"`)
+	}
+	if got := s.operator.run("pontoon token list --json | jq -c '[.tokens[].name]'"); got != want {
+		s.T.Fatalf("the remaining tokens are %s, want %s", got, want)
+	}
+}
+
+// recreateTokens recreates the operator's own tokens from the saved rights.
+func (s *machines) recreateTokens(l leak) {
+	s.T.Helper()
+	steps := s.section("security", "Recreate tokens and users")
+	s.do(steps[0])
+	s.do(`grep -c -e '"name":"anonymous"' -e '"name":"alice"' tokens.ndjson || true # → 0`)
+	s.do(`sed -Ei '/"name":"(web|admin)"/!d' tokens.ndjson`)
+	if l.noSecret {
+		steps[1] = strings.NewReplacer("$root", "$PONTOON_TOKEN", "https:", "http:", "--cacert ca.pem", "").Replace(steps[1])
+	}
+	s.do(steps[1])
+	s.do(`jq -j 'select(.name == "admin") | .token' new-tokens.ndjson > admin.token`)
+	s.do(`pontoon token list | grep ^web # → web…write "web/"`)
 }
 
 // useOwnAuthority restarts the members with the operator's certificates on all ports.
@@ -213,7 +356,7 @@ func (s *machines) replaceAuthority() {
 
 // followAdvice follows the procedures that text links to, and runs the revocation commands in text, in order of
 // appearance.
-func (s *machines) followAdvice(text string) {
+func (s *machines) followAdvice(l leak, text string) {
 	s.T.Helper()
 	for _, step := range harness.Submatches("(\\]\\([^)]+\\)|`[^`\n]+`)", text) {
 		switch step = strings.Trim(step, "]()`"); {
@@ -224,25 +367,16 @@ func (s *machines) followAdvice(text string) {
 		case step == "runbook.md#replace-a-lost-machine":
 			s.Kill(3)
 			s.replace(3)
+		case step == "#recreate-tokens-and-users":
+			s.recreateTokens(l)
 		case strings.HasPrefix(step, "pontoon token delete "):
-			s.doForEach(step, "NAME", `$(pontoon token list | awk '$1 !~ /^(web|admin|alice)$/ { print $1 }')`)
-		case strings.HasPrefix(step, "pontoon token update "):
-			s.doForEach(step+" > NAME.token", "NAME", "web admin")
+			s.do(step)
 		case strings.HasPrefix(step, "etcdctl user passwd "):
-			s.doForEach("echo strong | "+step+" --interactive=false", "NAME", "alice")
-		case strings.HasPrefix(step, "pontoon members remove "):
-			s.doForEach(step, "ID", `$(pontoon members | awk '!/10.0.0.[123]:/ { print $1 }')`)
+			s.do("echo strong | " + step + " --interactive=false")
+		case step == "pontoon members remove ID":
+			s.do(`for id in $(pontoon members | awk '!/10.0.0.[123]:/ { print $1 }'); do pontoon members remove $id; done`)
 		}
 	}
-}
-
-// doForEach runs a command for each of the shell words, or once if the command does not contain the placeholder.
-func (s *machines) doForEach(command, placeholder, words string) {
-	s.T.Helper()
-	if strings.Contains(command, placeholder) {
-		command = "for word in " + words + "; do " + strings.ReplaceAll(command, placeholder, "$word") + "; done"
-	}
-	s.do(command)
 }
 
 // checkAccess checks whether the attacker has access. It repeats a probe until the probe is accepted with status 2xx,

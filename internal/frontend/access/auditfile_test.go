@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -49,5 +50,25 @@ func TestAuditFileReportsMissingDirectory(t *testing.T) {
 	}
 	if _, err := io.WriteString(f, "kept\n"); err != nil {
 		t.Errorf("a write returned %v although the directory is back, want success", err)
+	}
+}
+
+// fullDisk is a writer that has reached the disk reserve.
+type fullDisk struct{}
+
+func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
+
+func TestAuditFileKeepsDiskReserve(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	f, err := OpenAuditFile(path, func(*os.File) io.Writer { return fullDisk{} })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := io.WriteString(f, "dropped\n"); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("a write at the disk reserve returned %v, want %v", err, syscall.ENOSPC)
+	}
+	if got, err := os.ReadFile(path); err != nil || len(got) > 0 {
+		t.Errorf("the file contains %q (%v), want nothing", got, err)
 	}
 }

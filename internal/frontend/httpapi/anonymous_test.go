@@ -145,17 +145,45 @@ func TestRestoreIntoOpenCluster(t *testing.T) {
 	}
 }
 
-// A backup from a migration to TLS does not open a secured cluster unless the request allows that.
+// A restore omits a token that would open a secured cluster, says so, and restores the other tokens.
 func TestRestoreKeepsClusterClosed(t *testing.T) {
-	source := newOpenStore(t, kv.Token{Name: kv.AnonymousName, Rights: kv.AllRights})
-	source.as(t, "root", 201, "PUT /v1/kv/k", "v")
-	backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
-	for query, want := range map[string]int{"": 401, "&tokens": 401, "&allow_anonymous": 200} {
-		s := newTokenStore(t, true)
-		result := s.as(t, "root", 200, "POST /v1/kv?restore"+query, backup)
-		got := ask(t, s, "GET", "/v1/kv/k", "").Status
-		if got != want || strings.Contains(result, "--allow-anonymous") != (want == 401) {
-			t.Errorf("restore%s returned %s, and then a read without a token returned %d; want %d", query, result, got, want)
-		}
+	for name, x := range map[string]struct {
+		rights kv.Rights
+		role   string
+		opens  bool
+	}{
+		"all rights":        {rights: kv.AllRights, opens: true},
+		"writes all keys":   {rights: writerToken.Rights, opens: true},
+		"changes members":   {rights: kv.Rights{Cluster: true}, opens: true},
+		"manages tokens":    {rights: kv.Rights{Tokens: true}, opens: true},
+		"has the role root": {role: kv.Root, opens: true},
+		"reads all keys":    {rights: kv.Rights{Grants: []kv.Grant{{}}}},
+		"writes one folder": {rights: kv.Rights{Grants: []kv.Grant{{Prefix: "inbox/", Write: true}}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			source := newTokenStore(t, true, kv.Token{Name: kv.AnonymousName, Rights: x.rights}, writerToken)
+			if x.role != "" {
+				source.changeAuth(kv.AuthChange{Op: kv.GrantRole, User: kv.AnonymousName, Role: x.role})
+			}
+			source.as(t, "root", 201, "PUT /v1/kv/k", "v")
+			backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
+
+			check := func(s *tokenStore, by, query string, wantOmitted bool) {
+				t.Helper()
+				result := s.as(t, by, 200, "POST /v1/kv?restore"+query, backup)
+				s.as(t, "writer", 200, "GET /v1/kv/k", "")
+				_, exists := s.Token(kv.AnonymousName)
+				isReported := strings.Contains(result, `{"name":"anonymous","reason":"everyone would get`)
+				if exists == wantOmitted || isReported != wantOmitted {
+					t.Errorf("restore%s as %s returned %s, and anonymous exists: %t; want it omitted and reported: %t",
+						query, by, result, exists, wantOmitted)
+				}
+			}
+			withSecret := newTokenStore(t, true)
+			check(withSecret, "root", "", x.opens)
+			check(withSecret, "root", "&tokens&allow_anonymous", false) // follows the advice
+			check(newTokenStore(t, false, adminToken), "admin", "&tokens", x.opens)
+			check(newOpenStore(t), "root", "&allow_anonymous", false)
+		})
 	}
 }

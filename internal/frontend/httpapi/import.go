@@ -43,9 +43,9 @@ type importer struct {
 	floor     int64 // with restore=true: what bumpFloor has reserved so far
 	protected bool  // a protected entry has been read (see anonymous.go)
 
-	saved      []kv.SavedToken // the tokens to restore
-	savedBytes int             // of all tokens in the backup
-	tokenNames []string
+	saved      []kv.SavedToken    // the tokens to restore
+	savedBytes int                // of all tokens in the backup
+	tokens     api.RestoredTokens // becomes part of done once restoreTokens has an outcome
 }
 
 // importChunk is the content of one command.
@@ -75,6 +75,7 @@ func (c *Call) importKeys() error {
 		timeout:   c.req.Deadline.Sub(c.start),
 		restore:   c.opt.isOn(optRestore),
 		streaming: !c.opt.isOn(optAtomic | optIdempotency),
+		tokens:    api.RestoredTokens{Names: []string{}}, // never null in JSON
 	}
 	run := im.onePiece
 	if im.streaming {
@@ -109,7 +110,7 @@ func (im *importer) inSlot(run func() error) error {
 		if err := im.withRevision(run); err != nil {
 			return err
 		}
-		if len(im.saved) == 0 {
+		if len(im.saved) == 0 && len(im.tokens.Omitted) == 0 {
 			return nil
 		}
 		return im.restoreTokens()

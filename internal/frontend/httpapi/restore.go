@@ -44,8 +44,7 @@ func (im *importer) bumpFloor() error {
 	return nil
 }
 
-// addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
-// tokens learns which ones exist.
+// addToken keeps the token in e for restoreTokens, or records why it is omitted.
 func (im *importer) addToken(e *backupfile.Line) error {
 	im.savedBytes += len(e.Value)
 	if im.savedBytes > kv.MaxSavedTokenBytes {
@@ -56,13 +55,29 @@ func (im *importer) addToken(e *backupfile.Line) error {
 		return err
 	}
 
-	_, exists := im.c.api.backend.Token(t.Name)
-	knownToExist := exists && im.c.req.Token.Rights.Tokens
-	if !e.Expired && !knownToExist {
-		im.saved = append(im.saved, t)
-		im.tokenNames = append(im.tokenNames, t.Name)
+	if reason := im.reasonToOmit(&t, e.Expired); reason != "" {
+		im.tokens.Omitted = append(im.tokens.Omitted, api.OmittedToken{Name: t.Name, Reason: reason})
+		return nil
 	}
+	im.saved = append(im.saved, t)
+	im.tokens.Names = append(im.tokens.Names, t.Name)
 	return nil
+}
+
+// reasonToOmit returns why a token must not be restored, or "". Only a client that may list the tokens learns which
+// ones exist.
+func (im *importer) reasonToOmit(t *kv.SavedToken, expired bool) string {
+	_, exists := im.c.api.backend.Token(t.Name)
+	switch {
+	case expired:
+		return "the token has expired"
+	case exists && im.c.req.Token.Rights.Tokens:
+		return "the name is in use"
+	case im.opensCluster(t):
+		return "everyone would get this token's rights; " +
+			"to accept this, add --tokens and --allow-anonymous (tokens=true and allow_anonymous=true)"
+	}
+	return ""
 }
 
 // decodeWithinBudget decodes a token and counts its memory as part of the request.
@@ -94,15 +109,13 @@ func (im *importer) portAcceptsTokens() bool { return !im.c.onEtcdPort || hasOnl
 // restoreTokens creates the tokens. The keys have already been restored, so a refusal is reported in the result. It is
 // an error only if it leaves protected keys without authentication.
 func (im *importer) restoreTokens() error {
-	done := &api.RestoredTokens{Names: im.tokenNames}
-	if !im.portAcceptsTokens() {
-		done.Skipped = "some of them are not users or roles, so they need the client port (PONTOON_LISTEN_CLIENT)"
+	done := &im.tokens
+	if len(im.saved) == 0 {
 		im.done.Tokens = done
 		return nil
 	}
-	if im.opensCluster() {
-		done.Skipped = "the token anonymous would give everyone all rights; " +
-			"to accept this, add --allow-anonymous (allow_anonymous=true)"
+	if !im.portAcceptsTokens() {
+		done.Skipped = "some of them are not users or roles, so they need the client port (PONTOON_LISTEN_CLIENT)"
 		im.done.Tokens = done
 		return nil
 	}

@@ -357,7 +357,7 @@ func TestUndoStopsAtUnauthenticatedBackup(t *testing.T) {
 	for client, want := range map[string]string{asApp: "The backup of revision 4 is not", asRoot: "The backup /hidden/4 is not"} {
 		for _, method := range []string{"GET", "POST"} {
 			a := ask(t, h, method, "/v1/undo?prefix=a/&revision=5", "", strings.TrimSpace(client))
-			if a.Status != http.StatusGone || !strings.Contains(a.Body, want) || !strings.Contains(a.Body, "revision=3") {
+			if a.Status != http.StatusGone || !strings.Contains(a.Body, want) || !strings.Contains(a.Body, "with revision=3;") {
 				t.Errorf("%s with an older backup: %d %s, want 410, %q and revision=3", method, a.Status, a.Body, want)
 			}
 			if client == asApp && strings.Contains(a.Body, "/hidden") {
