@@ -253,6 +253,7 @@ func TestEtcdGuide(t *testing.T) {
 	s.runOn(1, "grep -r reset /etc/default || find /var/lib -name root.key | wc -l # → 0")
 
 	s.do(`export ETCDCTL_USER=root:new; etcdctl user add -- '-root :password'; etcdctl auth disable`)
+	s.do("etcdctl user delete root")
 	s.follow("etcd", "Delete all users and roles", "Delete all users and roles") // it can be repeated
 	s.do("etcdctl user list; etcdctl role list | grep -vx root || true # → root")
 	s.do("grep -c 'prefix web/' old-users.txt # → 2") // for reading and for writing

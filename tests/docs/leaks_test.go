@@ -299,6 +299,9 @@ func (s *machines) lockOut(l leak) {
 // lock out the operator or erase the saved rights.
 func (s *machines) deleteTokens(l leak, blocks []readmeBlock) {
 	s.T.Helper()
+	if !l.noSecret { // the tokens must survive as long as their rights cannot be saved
+		s.do("ln -s /dev/full old-tokens.ndjson\n" + blocks[0].text + "rm old-tokens.ndjson")
+	}
 	for _, b := range slices.Concat(blocks, blocks) {
 		s.do(b.text)
 	}
