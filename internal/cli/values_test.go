@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -63,6 +64,18 @@ func TestValueForTerminal(t *testing.T) {
 	} {
 		if got := forTerminal(value); got != want {
 			t.Errorf("%q is shown as %q, want %q", value, got, want)
+		}
+	}
+}
+
+func TestReferenceToFileWithoutExtension(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("config", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for value, want := range map[string]bool{"@config": true, "config": false, "@daily": false} {
+		if got := isFileReference(value); got != want {
+			t.Errorf("isFileReference(%q) is %t, want %t", value, got, want)
 		}
 	}
 }

@@ -3,12 +3,18 @@
 package docs
 
 import (
+	"context"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
 
@@ -90,4 +96,44 @@ func TestQueueRecipe(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The import from etcd keeps every byte, skips locks, and fails if the member rejects the keys.
+func TestImportRecipe(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "etcd", "etcdctl", "jq", "curl")
+	dir := t.TempDir()
+	url := "http://127.0.0.1:" + harness.FreePort(t)
+	harness.Run(t, harness.Command(dir, nil, "etcd", "--listen-client-urls", url, "--advertise-client-urls", url,
+		"--listen-peer-urls", "http://127.0.0.1:"+harness.FreePort(t)))
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, Logger: zap.NewNop()})
+	harness.Must(t, err)
+	defer etcd.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	put := func(key, value string, options ...clientv3.OpOption) {
+		_, err := etcd.Put(ctx, key, value, options...)
+		harness.Must(t, err)
+	}
+	for _, v := range harness.AwkwardValues {
+		put("app/"+v.Name, v.Bytes)
+	}
+	lease, err := etcd.Grant(ctx, 3600)
+	harness.Must(t, err)
+	put("lock", "held", clientv3.WithLease(lease.ID))
+
+	member := harness.StartCluster(t, 1).Procs[1]
+	recipe := harness.Submatches("(?ms)^(etcdctl get .*?)^```", harness.ReadFile(t, "../../docs/recipes.md"))[0]
+	recipe = strings.Replace(recipe, "http://127.0.0.1:12380", member.URL, 1)
+	importKeys := func() *harness.Process {
+		return harness.Run(t, harness.Command(dir, []string{"ETCDCTL_ENDPOINTS=" + url, "NO_PROXY=*"}, "sh", "-c", recipe))
+	}
+	importKeys().WantExit(0)
+	for _, v := range harness.AwkwardValues {
+		member.WantValue("app/", v)
+	}
+	member.Want(http.StatusNotFound, http.MethodGet, "/lock", "")
+
+	put(strings.Repeat("k", 5000), "the key is too long")
+	importKeys().WantExit(22) // curl's code for an error response
 }

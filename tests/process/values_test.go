@@ -81,11 +81,15 @@ func TestCommandsKeepValues(t *testing.T) {
 	member := harness.StartCluster(t, 1).Procs[1]
 	run := commandsFor(t, member)
 	for _, v := range harness.AwkwardValues {
-		run(0, v.Bytes, "put", "app/"+v.Name)
+		if v.Bytes == "" {
+			run(0, "", "put", "app/"+v.Name, "")
+		} else {
+			run(0, v.Bytes, "put", "app/"+v.Name)
+		}
 	}
 	backup := run(0, "", "backup", "-").Stdout()
 	run(0, "", "del", "--prefix", "app/")
-	run(0, "", "put", "app/lock", "--ttl", "1h")
+	run(0, "me", "put", "app/lock", "--ttl", "1h")
 	for range 2 { // the second run has nothing to do
 		run(0, backup, "restore", "-", "--prefix", "app/", "--overwrite", "--delete", "--yes")
 	}
@@ -97,6 +101,34 @@ func TestCommandsKeepValues(t *testing.T) {
 	run(0, "other", "put", "app/empty", "--ttl", "1h")
 	run(4, backup, "restore", "-", "--prefix", "app/", "--overwrite", "--yes") // it must skip a key that differs
 	run(1, "\x1f\x8b\x08", "verify", "-").WantLog("decompress it with gunzip")
+}
+
+// A command refuses a value that is probably a mistake, keeps the old value, and says how to store the new one anyway.
+func TestCommandsRefuseWrongValues(t *testing.T) {
+	t.Parallel()
+	run := commandsFor(t, harness.StartCluster(t, 1).Procs[1])
+	wantValue := func(want string) {
+		t.Helper()
+		if got := run(0, "", "get", "k").Stdout(); got != want {
+			t.Errorf("the value is %q, want %q", got, want)
+		}
+	}
+	run(0, "", "put", "k", "old")
+	run(2, "", "put", "k").WantLog(`pontoon put KEY ""`)
+	run(2, "", "put", "k", "-").WantLog(`pontoon put KEY ""`)
+	run(1, "", "update", "k", "--", "true").WantLog(`pontoon put KEY ""`)
+	for _, file := range []string{"@-", "@./missing", "@/etc/hosts", "@config/app.yaml"} {
+		run(2, "", "put", "k", file).WantLog("< FILE")
+	}
+	run(2, "", "del", "--prefix", "").WantLog("must not be empty; to delete all keys")
+	wantValue("old")
+
+	for _, value := range []string{"", "@", "@daily", "@every 1.5h", "@types/node", "@anna@example.com"} {
+		run(0, "", "put", "k", value)
+		wantValue(value)
+	}
+	run(0, "@./missing", "put", "k")
+	wantValue("@./missing")
 }
 
 // Without the name of a lock or a fencing token, put --under must not write.
