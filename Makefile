@@ -10,10 +10,12 @@ MEMORY   ?= 512
 SUITE    ?=
 DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
+GO_IMAGE   ?= $(shell sed -n 's/^ARG GO_IMAGE=//p' deploy/Dockerfile)
+ETCD_IMAGE ?= $(shell sed -n 's/^FROM //p' docs/docker.md)
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
-.PHONY: prepare-release release release-data generate pictures module-path compare clients helm
+.PHONY: prepare-release release release-data generate pictures module-path compare clients helm docker
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
@@ -56,6 +58,9 @@ in-use: ## run applications and maintenance on a full cluster for DURATION (10m)
 helm: ## test the Kubernetes guides in the kubectl CONTEXT, with IMAGE (REPOSITORY:TAG): about 15 minutes
 	@test -n '$(CONTEXT)' -a -n '$(IMAGE)' || { echo 'set CONTEXT and IMAGE, as in: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test' >&2; exit 2; }
 	go test -v -count=1 -timeout 0 -tags long -run '^TestHelm$$' ./tests/docs -helm.context '$(CONTEXT)' -helm.image '$(IMAGE)'
+
+docker: ## test docs/docker.md in your Docker engine, with the base images GO_IMAGE and ETCD_IMAGE: about 5 minutes
+	go test -v -count=1 -timeout 0 -tags long -run '^TestDocker$$' ./tests/docs -docker.go '$(GO_IMAGE)' -docker.etcd '$(ETCD_IMAGE)'
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all

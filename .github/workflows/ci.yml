@@ -91,6 +91,21 @@ jobs:
       - run: kind load docker-image localhost/pontoon:test
       - run: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test
 
+  docker: # follows docs/docker.md in a real engine; this job has not run yet
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04 # has Docker and Compose
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - run: go build -C tests/etcd -o "$RUNNER_TEMP/bin/" go.etcd.io/etcd/etcdctl/v3
+      - run: PATH="$RUNNER_TEMP/bin:$PATH" make docker
+
   long:
     name: ${{ matrix.step }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -79,6 +79,25 @@ func TestProcessUsers(t *testing.T) {
 	check(m)
 }
 
+// A cluster starts from a snapshot of etcd 3.4, with its revisions, leases and users.
+func TestSnapshotOfEtcd34(t *testing.T) {
+	t.Parallel()
+	m := newEtcdMember(t, "new")
+	snapshot := harness.WriteFile(t, m.dir, "etcd.db", harness.ReadFile(t, "testdata/etcd-3.4.23.db"))
+	m.start(t, []*etcdMember{m}, "PONTOON_INITIAL_DATA="+snapshot)
+	m.waitReady()
+
+	app := m.dial(t, "app", "secret")
+	list, err := app.Get(t.Context(), "app/", clientv3.WithPrefix())
+	harness.Must(t, err)
+	if len(list.Kvs) != 2 || string(list.Kvs[0].Value) != "blue" || list.Kvs[1].ModRevision != 3 || list.Kvs[1].Lease == 0 {
+		t.Errorf("the keys are %v, want app/color with the value blue, and app/lock at revision 3 with a lease", list.Kvs)
+	}
+	if _, err := app.Put(t.Context(), "app/color", "red"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		t.Errorf("a write by a read-only user returns %v, want %v", err, rpctypes.ErrPermissionDenied)
+	}
+}
+
 // A token gives exactly its rights, on every member as soon as the response to its creation arrives. When it is
 // deleted, it stops working on every member, and its watches end.
 func TestProcessTokens(t *testing.T) {

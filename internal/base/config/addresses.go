@@ -31,6 +31,21 @@ func (c *Config) HTTPPort() Endpoint {
 	return Endpoint{Addr: c.ListenClient, Flag: c.ClientFlag, TLS: c.Secure()}
 }
 
+// LoopbackAdvice says how to let other machines reach a member whose client ports all have loopback addresses. For other
+// members, it returns "".
+func (c *Config) LoopbackAdvice() string {
+	isReachable := func(e Endpoint) bool { return e.Addr != "" && !e.isLocal() }
+	switch {
+	case slices.ContainsFunc(append(c.EtcdPorts(), c.HTTPPort()), isReachable):
+		return ""
+	case c.V1OnEtcdPorts:
+		return "use 0.0.0.0 as the host in --listen-client-urls"
+	case c.ClientFlag == "--listen-client":
+		return "omit the host in --listen-client"
+	}
+	return "set PONTOON_SECRET_FILE or, for development, PONTOON_INSECURE=true"
+}
+
 // PeerPorts returns the peer ports. There is only one unless TLSByScheme is set.
 func (c *Config) PeerPorts() []Endpoint {
 	if !c.TLSByScheme {

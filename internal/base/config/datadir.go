@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 )
 
@@ -57,6 +58,43 @@ func (c *Config) locateData(dir string) (err error) {
 		return err
 	}
 	return nil
+}
+
+// defaultToOwnDataDir uses PONTOON_DATA_DIR if etcd's settings name no data directory. The container image sets that
+// variable to its volume. A member that already has etcd's default directory, NAME.etcd, must not start empty elsewhere,
+// so it keeps that directory.
+func (s etcdSettings) defaultToOwnDataDir(environ []string) error {
+	var dir string
+	for _, e := range environ {
+		if value, found := strings.CutPrefix(e, Variable("data-dir")+"="); found {
+			dir = value
+		}
+	}
+	if dir == "" || s["data-dir"] != "" {
+		return nil
+	}
+
+	etcdDir := s.value("name") + ".etcd"
+	hasEtcdDir, err1 := hasFile(".", etcdDir)
+	hasNestedEtcdDir, err2 := hasFile(dir, etcdDir)
+	hasMember, err3 := hasFile(dir, "member")
+	switch err := errors.Join(err1, err2, err3); {
+	case isUnexplained(err):
+		return err
+	case hasEtcdDir && !hasMember:
+		return nil
+	case hasNestedEtcdDir:
+		return errTwoDataDirs(filepath.Join(dir, etcdDir), dir)
+	case hasEtcdDir:
+		return errTwoDataDirs(etcdDir, dir)
+	}
+	s["data-dir"] = dir
+	return nil
+}
+
+func errTwoDataDirs(etcdDir, ownDir string) error {
+	return fmt.Errorf("the data may be in %s or in %s (PONTOON_DATA_DIR); "+
+		"choose one with --data-dir or, if there is a configuration file, with data-dir in that file", etcdDir, ownDir)
 }
 
 // isUnexplained reports whether err is an error other than a permission error. Without permission, the member

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -46,5 +47,34 @@ func TestUnknownLayout(t *testing.T) {
 		}
 		_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
 		wantUsageError(t, "unreadable "+name, err, syscall.ELOOP.Error())
+	}
+}
+
+// With etcd's settings, a new member uses PONTOON_DATA_DIR, and an existing one never starts empty because of it.
+func TestDataDirVariableWithEtcdSettings(t *testing.T) {
+	for _, x := range []struct {
+		existing []string // directories
+		flags    []string
+		want     string // the data directory; empty if the member must refuse to start
+	}{
+		{want: "volume"},
+		{existing: []string{"volume/member"}, want: "volume"},
+		{existing: []string{"default.etcd"}, want: "default.etcd"},
+		{existing: []string{"default.etcd", "volume/member"}},
+		{existing: []string{"volume/default.etcd"}},
+		{existing: []string{"volume/default.etcd"}, flags: []string{"--data-dir", "chosen"}, want: "chosen"},
+	} {
+		t.Chdir(t.TempDir())
+		for _, dir := range x.existing {
+			if err := os.MkdirAll(dir, 0o700); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c, err := Parse(append([]string{"etcd"}, x.flags...), []string{"PONTOON_DATA_DIR=volume"})
+		if x.want == "" {
+			wantUsageError(t, fmt.Sprint(x.existing), err, "choose one with --data-dir")
+		} else if err != nil || c.FlagDataDir() != x.want {
+			t.Errorf("with %q and %q, the data is in %s (%v), want %s", x.existing, x.flags, c.FlagDataDir(), err, x.want)
+		}
 	}
 }

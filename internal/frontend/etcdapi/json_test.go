@@ -232,3 +232,19 @@ func TestMetadataPrefix(t *testing.T) {
 		}
 	}
 }
+
+// HAProxy's "option httpchk" sends OPTIONS / by default.
+func TestOptions(t *testing.T) {
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodOptions, serve(t).url+"/", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp, err := http.DefaultClient.Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		t.Errorf("OPTIONS / returns %s, want 200", resp.Status)
+	}
+}
