@@ -154,7 +154,6 @@ func TestReadmeNames(t *testing.T) {
 			t.Errorf("the documents mention the flag --%s, which does not exist", m[1])
 		}
 	}
-	known = append(known, "timer-slack") // package host reads this variable before the flags are parsed
 	for _, m := range regexp.MustCompile(`PONTOON_([A-Z_]+)`).FindAllStringSubmatch(text, -1) {
 		if name := strings.ToLower(strings.ReplaceAll(m[1], "_", "-")); !slices.Contains(known, name) {
 			t.Errorf("the documents mention the variable PONTOON_%s, but there is no flag --%s", m[1], name)
