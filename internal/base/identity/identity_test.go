@@ -434,6 +434,9 @@ func TestTrustEndsWithItsAuthority(t *testing.T) {
 	if !id.Trusts(now) || id.Trusts(old) {
 		t.Errorf("trusted: %v, and after its expiration: %v", id.Trusts(now), id.Trusts(old))
 	}
+	if allocations := testing.AllocsPerRun(100, func() { id.Trusts(now) }); allocations > 0 {
+		t.Errorf("Trusts allocates %v times, want 0: it must not verify a listed authority again", allocations)
+	}
 	write(t, file, string(after))
 	refresh(t, time.Now(), id)
 	if id.Trusts(now) {
