@@ -13,6 +13,9 @@
 // The options of a method can be nil. For requests without a method of their own, use [Client.Do]:
 // docs/api.md lists all requests, and package pontoon/api has the JSON types.
 //
+// Importing this package raises the versions of etcd's client and of gRPC in your go.mod to those of the server. To keep
+// yours, see "Keep an older etcd client" in docs/clients.md.
+//
 // # Errors
 //
 // An error response is returned as an [*Error], with a code for programs, a hint for people, and an
