@@ -159,8 +159,13 @@ func then(answers ...member) member {
 	}
 }
 
-// streams responds with lines. Then it either ends the stream, or waits until the request ends.
-func streams(ends bool, lines ...string) member {
+// streamsAndEnds responds with lines, and then ends the stream.
+func streamsAndEnds(lines ...string) member { return streams(true, lines) }
+
+// streamsAndWaits responds with lines, and then waits until the request ends.
+func streamsAndWaits(lines ...string) member { return streams(false, lines) }
+
+func streams(ends bool, lines []string) member {
 	return func(req *http.Request) (*http.Response, error) {
 		connect(req)
 		r, w := io.Pipe()

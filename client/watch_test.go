@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net/http"
 	"slices"
 	"strings"
@@ -14,103 +15,179 @@ import (
 	"pontoon/api"
 )
 
-func change(revision int, flags string, keys ...string) string {
+// change returns a line of a watch stream in which the keys were written.
+func change(revision int, keys ...string) string { return streamLine(revision, keys, "") }
+
+// initialChange returns the last line of an initial list.
+func initialChange(revision int, keys ...string) string {
+	return streamLine(revision, keys, `,"initial":true`)
+}
+
+// initialPart returns a line of an initial list that is continued.
+func initialPart(revision int, keys ...string) string {
+	return streamLine(revision, keys, `,"initial":true,"more":true`)
+}
+
+func streamLine(revision int, keys []string, moreFields string) string {
 	var events []string
 	for _, key := range keys {
 		events = append(events, fmt.Sprintf(`{"type":"put","entry":{"key":%q,"mod_revision":%d}}`, key, revision))
 	}
-	return fmt.Sprintf(`{"revision":%d,"events":[%s]%s}`, revision, strings.Join(events, ","), flags)
+	return fmt.Sprintf(`{"revision":%d,"events":[%s]%s}`, revision, strings.Join(events, ","), moreFields)
+}
+
+// received summarizes a change that a watch has returned.
+type received struct {
+	revision int64
+	keys     string // separated by spaces
+	initial  bool
+}
+
+// receiveAll returns the changes of a watch, and the code of its error. An error without a code is returned as text.
+func receiveAll(watch iter.Seq2[api.Change, error]) (changes []received, failure string) {
+	for change, err := range watch {
+		if err != nil {
+			if e, _ := errors.AsType[*Error](err); e != nil {
+				err = e.Code
+			}
+			failure += err.Error() // a second error would spoil the comparison
+			continue
+		}
+		var keys []string
+		for _, e := range change.Events {
+			keys = append(keys, e.Entry.Key)
+		}
+		changes = append(changes, received{change.Revision, strings.Join(keys, " "), change.Initial})
+	}
+	return changes, failure
 }
 
 // A watch must resume after the last change that it returned, however a stream ends.
 func TestWatchResumes(t *testing.T) {
 	compacted := failsWith(api.CodeRevisionCompacted, api.OutcomeNotApplied)
 	badRequest := failsWith(api.CodeBadRequest, "")
-	const initial, more = `,"initial":true`, `,"initial":true,"more":true`
-	for _, c := range []struct {
-		name    string
-		o       *WatchOptions
-		members []member
-		told    string   // revision and keys of each change ("!" marks an initial one), then the error
-		from    []string // query options of each request
+	for name, c := range map[string]struct {
+		options     *WatchOptions
+		responses   []member // to successive requests
+		wantChanges []received
+		wantError   string
+		wantQueries []string // of the first requests
 	}{
-		{"the stream ends", nil,
-			[]member{streams(true, change(9, "", "a", "b")), streams(true, change(12, "", "c")), compacted},
-			"9:ab 12:c revision_compacted", []string{"", "from=10", "from=13"}},
-		{"the stream ends before any change", nil,
-			[]member{streams(true), compacted},
-			"revision_compacted", []string{"", "from=8"}},
-		{"a member stops responding", nil,
-			[]member{streams(false, change(9, "", "a")), streams(true, change(10, "", "b")), compacted},
-			"9:a 10:b revision_compacted", []string{"", "from=10", "from=11"}},
-		{"progress", nil,
-			[]member{streams(true, `{"revision":30,"progress":true}`), compacted},
-			"revision_compacted", []string{"", "from=31"}},
-		{"too slow", nil,
-			[]member{streams(false, change(9, "", "a"), `{"revision":9,"overflow":true}`), compacted},
-			"9:a revision_compacted", []string{"", "from=10"}},
-		{"too slow, changes are no longer available", nil,
-			[]member{streams(false, `{"revision":9,"compacted":true,"compact_revision":20}`)},
-			"revision_compacted", []string{""}},
-		{"an initial change in parts", &WatchOptions{Initial: true},
-			[]member{
-				streams(true, change(9, more, "a"), change(9, more, "b"), change(9, initial, "c"), change(10, "", "d")),
+		"the stream ends": {
+			responses:   []member{streamsAndEnds(change(9, "a", "b")), streamsAndEnds(change(12, "c")), compacted},
+			wantChanges: []received{{revision: 9, keys: "a b"}, {revision: 12, keys: "c"}},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=10", "from=13"},
+		},
+		"the stream ends before any change": {
+			responses:   []member{streamsAndEnds(), compacted},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=8"},
+		},
+		"a member stops responding": {
+			responses:   []member{streamsAndWaits(change(9, "a")), streamsAndEnds(change(10, "b")), compacted},
+			wantChanges: []received{{revision: 9, keys: "a"}, {revision: 10, keys: "b"}},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=10", "from=11"},
+		},
+		"progress": {
+			responses:   []member{streamsAndEnds(`{"revision":30,"progress":true}`), compacted},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=31"},
+		},
+		"too slow": {
+			responses:   []member{streamsAndWaits(change(9, "a"), `{"revision":9,"overflow":true}`), compacted},
+			wantChanges: []received{{revision: 9, keys: "a"}},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=10"},
+		},
+		"too slow, changes are no longer available": {
+			responses:   []member{streamsAndWaits(`{"revision":9,"compacted":true,"compact_revision":20}`)},
+			wantError:   "revision_compacted",
+			wantQueries: []string{""},
+		},
+		"an initial change in parts": {
+			options: &WatchOptions{Initial: true},
+			responses: []member{
+				streamsAndEnds(initialPart(9, "a"), initialPart(9, "b"), initialChange(9, "c"), change(10, "d")),
 				badRequest,
 			},
-			"9:abc! 10:d bad_request", []string{"initial=true", "from=11"}},
-		{"the stream ends within the initial change", &WatchOptions{Initial: true},
-			[]member{
-				streams(true, change(9, more, "a")), streams(true, change(10, more, "a"), change(10, initial, "b")),
+			wantChanges: []received{{revision: 9, keys: "a b c", initial: true}, {revision: 10, keys: "d"}},
+			wantError:   "bad_request",
+			wantQueries: []string{"initial=true", "from=11"},
+		},
+		"the stream ends within the initial change": {
+			options: &WatchOptions{Initial: true},
+			responses: []member{
+				streamsAndEnds(initialPart(9, "a")),
+				streamsAndEnds(initialPart(10, "a"), initialChange(10, "b")),
 				badRequest,
 			},
-			"10:ab! bad_request", []string{"initial=true", "initial=true", "from=11"}},
-		{"another initial change", &WatchOptions{Initial: true},
-			[]member{
-				streams(true, change(9, initial, "a")), compacted, streams(true, change(90, initial, "b")), badRequest,
-			},
-			"9:a! 90:b! bad_request", []string{"initial=true", "from=10", "initial=true", "from=91"}},
-		{"a gap is allowed", &WatchOptions{AllowGaps: true},
-			[]member{
-				streams(true, change(9, "", "a")), compacted, streams(true, change(90, more, "b")), compacted,
-				streams(true, `{"revision":91,"events":[{"type":"put","entry":{"key":"a","mod_revision":9}},`+
-					`{"type":"put","entry":{"key":"c","mod_revision":10}}],"initial":true}`, change(92, "", "d")),
+			wantChanges: []received{{revision: 10, keys: "a b", initial: true}},
+			wantError:   "bad_request",
+			wantQueries: []string{"initial=true", "initial=true", "from=11"},
+		},
+		"another initial change": {
+			options: &WatchOptions{Initial: true},
+			responses: []member{
+				streamsAndEnds(initialChange(9, "a")),
+				compacted,
+				streamsAndEnds(initialChange(90, "b")),
 				badRequest,
 			},
-			"9:a 91:c! 92:d bad_request", []string{"", "from=10", "initial=true", "initial=true", "initial=true", "from=93"}},
-		{"an outage of a minute", nil,
-			slices.Concat([]member{streams(true, change(9, "", "a"))}, slices.Repeat([]member{down}, 70), []member{compacted}),
-			"9:a revision_compacted", nil},
-		{"all members are down", nil, []member{down}, "", []string{""}},
-		{"not JSON", nil,
-			[]member{streams(true, "<html>")},
-			"GET /v1/watch: invalid character '<' looking for beginning of value", []string{""}},
+			wantChanges: []received{{revision: 9, keys: "a", initial: true}, {revision: 90, keys: "b", initial: true}},
+			wantError:   "bad_request",
+			wantQueries: []string{"initial=true", "from=10", "initial=true", "from=91"},
+		},
+		"a gap is allowed": {
+			options: &WatchOptions{AllowGaps: true},
+			responses: []member{
+				streamsAndEnds(change(9, "a")),
+				compacted,
+				streamsAndEnds(initialPart(90, "b")),
+				compacted,
+				streamsAndEnds(`{"revision":91,"events":[{"type":"put","entry":{"key":"a","mod_revision":9}},`+
+					`{"type":"put","entry":{"key":"c","mod_revision":10}}],"initial":true}`, change(92, "d")),
+				badRequest,
+			},
+			wantChanges: []received{
+				{revision: 9, keys: "a"},
+				{revision: 91, keys: "c", initial: true}, // a has not changed since revision 9
+				{revision: 92, keys: "d"},
+			},
+			wantError:   "bad_request",
+			wantQueries: []string{"", "from=10", "initial=true", "initial=true", "initial=true", "from=93"},
+		},
+		"an outage of a minute": {
+			responses: slices.Concat(
+				[]member{streamsAndEnds(change(9, "a"))},
+				slices.Repeat([]member{down}, 70),
+				[]member{compacted},
+			),
+			wantChanges: []received{{revision: 9, keys: "a"}},
+			wantError:   "revision_compacted",
+		},
+		"all members are down": {
+			responses:   []member{down},
+			wantError:   "", // there is no response, so the error has no code
+			wantQueries: []string{""},
+		},
+		"not JSON": {
+			responses:   []member{streamsAndEnds("<html>")},
+			wantError:   "GET /v1/watch: invalid character '<' looking for beginning of value",
+			wantQueries: []string{""},
+		},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				all := then(c.members...)
+				all := then(c.responses...)
 				cl, f := newFake(t, all, all, all)
-				var told []string
-				for change, err := range cl.Watch(t.Context(), Range{Prefix: "x"}, c.o) {
-					if err != nil {
-						if e, _ := errors.AsType[*Error](err); e != nil {
-							err = e.Code
-						}
-						told = append(told, err.Error())
-						continue
-					}
-					s := fmt.Sprintf("%d:", change.Revision)
-					for _, e := range change.Events {
-						s += e.Entry.Key
-					}
-					if change.Initial {
-						s += "!"
-					}
-					told = append(told, s)
+				changes, failure := receiveAll(cl.Watch(t.Context(), Range{Prefix: "x"}, c.options))
+				if !slices.Equal(changes, c.wantChanges) || failure != c.wantError {
+					t.Errorf("the watch returned %+v and the error %q, want %+v and %q",
+						changes, failure, c.wantChanges, c.wantError)
 				}
-				if got := strings.Join(told, " "); got != c.told {
-					t.Errorf("got %q, want %q", got, c.told)
-				}
-				for i, want := range c.from {
+				for i, want := range c.wantQueries {
 					_, query, _ := strings.Cut(f.asked()[i], "?")
 					got := slices.DeleteFunc(strings.Split(query, "&"), func(s string) bool {
 						return s == "prefix=x" || s == "progress=2s"
@@ -128,7 +205,7 @@ func TestWatchResumes(t *testing.T) {
 func TestWatchErrorHasRevision(t *testing.T) {
 	rejected := failsWith(api.CodeUnauthenticated, api.OutcomeNotApplied)
 	compacted := failsWith(api.CodeRevisionCompacted, api.OutcomeNotApplied)
-	oneChange := streams(true, change(9, "", "a"))
+	oneChange := streamsAndEnds(change(9, "a"))
 	for _, c := range []struct {
 		name   string
 		o      *WatchOptions
@@ -137,7 +214,7 @@ func TestWatchErrorHasRevision(t *testing.T) {
 	}{
 		{"at the start", nil, rejected, 0},
 		{"at the start, with From", &WatchOptions{From: 5}, rejected, 4},
-		{"before any change", nil, then(streams(true), rejected), 7},
+		{"before any change", nil, then(streamsAndEnds(), rejected), 7},
 		{"after a change", nil, then(oneChange, rejected), 9},
 		{"during a gap", &WatchOptions{AllowGaps: true}, then(oneChange, compacted, rejected), 9},
 	} {
@@ -161,7 +238,7 @@ func TestWatchErrorHasRevision(t *testing.T) {
 func TestWatchLeavesSilentMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		unavailable := failsWith(api.CodeNoLeader, api.OutcomeNotApplied)
-		cl, _ := newFake(t, then(streams(false), frozen), unavailable, streams(false, change(8, "", "a")))
+		cl, _ := newFake(t, then(streamsAndWaits(), frozen), unavailable, streamsAndWaits(change(8, "a")))
 		began := time.Now()
 		for change, err := range cl.Watch(t.Context(), Range{}, nil) {
 			if took := time.Since(began); err != nil || change.Revision != 8 || took > 10*time.Second {
@@ -179,7 +256,7 @@ func TestSlowWatchReader(t *testing.T) {
 		ended := make(chan struct{})
 		cl, f := newFake(t, func(req *http.Request) (*http.Response, error) {
 			context.AfterFunc(req.Context(), func() { close(ended) })
-			return streams(false, change(9, "", "a"), change(10, "", "b"))(req)
+			return streamsAndWaits(change(9, "a"), change(10, "b"))(req)
 		})
 		for change, err := range cl.Watch(t.Context(), Range{}, nil) {
 			if err != nil {
@@ -204,8 +281,8 @@ func TestFollow(t *testing.T) {
 		list := func(revision int) member { return responds(200, fmt.Sprintf(`{"revision":%d,"items":[]}`, revision)) }
 		unavailable := slices.Repeat([]member{failsWith(api.CodeNoLeader, api.OutcomeNotApplied)}, 40)
 		lists := then(append(unavailable, list(9), list(12), list(13))...)
-		changes := streams(true, change(8, `,"initial":true`), change(9, "", "a"), change(10, "", "b"),
-			change(11, "", "c"), change(12, "", "d"), change(13, "", "e"))
+		changes := streamsAndEnds(initialChange(8), change(9, "a"), change(10, "b"),
+			change(11, "c"), change(12, "d"), change(13, "e"))
 		watch := then(changes, failsWith(api.CodeBadRequest, ""))
 		cl, _ := newFake(t, func(req *http.Request) (*http.Response, error) {
 			if req.URL.Path == "/v1/watch" {
@@ -213,7 +290,7 @@ func TestFollow(t *testing.T) {
 			}
 			return lists(req)
 		})
-		var told []int64
+		var revisions []int64
 		for l, err := range cl.Follow(t.Context(), Range{Prefix: "x"}) {
 			if err != nil {
 				if !errors.Is(err, api.CodeBadRequest) {
@@ -221,17 +298,17 @@ func TestFollow(t *testing.T) {
 				}
 				break
 			}
-			told = append(told, l.Revision)
+			revisions = append(revisions, l.Revision)
 		}
-		if !slices.Equal(told, []int64{9, 12, 13}) {
-			t.Errorf("got lists of revisions %d", told)
+		if !slices.Equal(revisions, []int64{9, 12, 13}) {
+			t.Errorf("got lists of revisions %d", revisions)
 		}
 	})
 }
 
 func TestFollowStartsDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		up := then(streams(false, change(8, `,"initial":true`)), responds(200, `{"revision":8}`))
+		up := then(streamsAndWaits(initialChange(8)), responds(200, `{"revision":8}`))
 		cl, _ := newFake(t, downFor(time.Minute, up))
 		for list, err := range cl.Follow(t.Context(), Range{Prefix: "x"}) {
 			if err != nil || list.Revision != 8 {
@@ -247,11 +324,11 @@ func TestFollowStartsDuringOutage(t *testing.T) {
 func TestInterruptedLists(t *testing.T) {
 	firstPage := responds(200, `{"revision":8,"items":[{"key":"a"}],"next":"a"}`)
 	for name, m := range map[string]member{
-		"the initial change": streams(true, change(8, `,"initial":true,"more":true`, "a")),
+		"the initial change": streamsAndEnds(initialPart(8, "a")),
 		"the second page": func(req *http.Request) (*http.Response, error) {
 			switch {
 			case req.URL.Path == "/v1/watch":
-				return streams(false, change(8, `,"initial":true`))(req)
+				return streamsAndWaits(initialChange(8))(req)
 			case req.URL.Query().Has("after"):
 				return down(req)
 			}

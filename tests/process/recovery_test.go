@@ -176,12 +176,12 @@ func TestReplace(t *testing.T) {
 	duplicate.WaitForLog("member 2 is already running")
 	duplicate.Kill()
 
-	waitForVoters(s, 1, 1, 2, 3)
+	waitForVoters(s.Procs[1], []uint64{1, 2, 3})
 	for _, want := range [][]uint64{{1, 3, 4}, {1, 3, 5}} { // the second time, --id is not the current ID any more
 		s.Procs[2].Kill()
 		s.DeleteData(2)
 		s.Start(2)
-		waitForVoters(s, 1, want...)
+		waitForVoters(s.Procs[1], want)
 		s.Procs[2].Get("my-key", "hello")
 		s.Procs[2].Stop()
 		s.Start(2)
@@ -192,7 +192,7 @@ func TestReplace(t *testing.T) {
 	s.KillAll()
 	s.Start(1, 2, 3)
 	s.Procs[2].Get("my-key", "hello")
-	waitForVoters(s, 1, 1, 3, 5)
+	waitForVoters(s.Procs[1], []uint64{1, 3, 5})
 }
 
 // A member that has moved to another address still knows it after a restart of the whole cluster, when it cannot ask
@@ -245,7 +245,7 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 			s.Procs[1].Put("my-key", "hello")
 			for range 2 {
 				s.Join(1)
-				waitForVoters(s, s.Listed, []uint64{1, 2, 3}[:s.Listed]...)
+				waitForVoters(s.Procs[s.Listed], []uint64{1, 2, 3}[:s.Listed])
 			}
 
 			s.KillAll()
@@ -263,7 +263,7 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 			for range 2 {
 				s.Kill(1)
 				first("--replace").WaitForStatus(http.StatusOK, http.MethodGet, "/my-key", "")
-				waitForVoters(s, 1, 2, 3, 4)
+				waitForVoters(s.Procs[1], []uint64{2, 3, 4})
 			}
 		})
 	}

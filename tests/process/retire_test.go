@@ -20,13 +20,13 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// waitForVoters waits until member at reports exactly these voters.
-func waitForVoters(s *harness.Cluster, at int, want ...uint64) {
-	s.T.Helper()
-	poll.Until(s.T, fmt.Sprintf("the voters to be %v", want), func() bool {
+// waitForVoters waits until a member reports exactly the voters with these IDs.
+func waitForVoters(member *harness.Process, want []uint64) {
+	member.T.Helper()
+	poll.Until(member.T, fmt.Sprintf("the voters to be %v", want), func() bool {
 		var list api.MemberList
 		var ids []uint64
-		a, err := s.Procs[at].Try(http.MethodGet, "/v1/members", "")
+		a, err := member.Try(http.MethodGet, "/v1/members", "")
 		if err != nil || json.Unmarshal([]byte(a.Body), &list) != nil {
 			return false
 		}
@@ -46,7 +46,7 @@ func transferLeadership(s *harness.Cluster, to int) {
 // wantRejoined waits until the process of member 3 is a voter with a new ID, and has deleted its old files.
 func wantRejoined(s *harness.Cluster, id uint64) {
 	s.T.Helper()
-	waitForVoters(s, 1, 1, 2, id)
+	waitForVoters(s.Procs[1], []uint64{1, 2, id})
 	s.Procs[3].WaitReady()
 	s.Procs[3].WaitForLog(fmt.Sprintf(`"member":%d`, id))
 	poll.Until(s.T, "the old files to be deleted", func() bool {
@@ -144,7 +144,7 @@ func TestRollbackOfOneOfTwo(t *testing.T) {
 	s.Spawn(2).WantFailure(1, "start it with --replace and an empty --data-dir")
 	s.DeleteData(2)
 	s.Spawn(2, "--replace")
-	waitForVoters(s, 1, 1, 3)
+	waitForVoters(s.Procs[1], []uint64{1, 3})
 }
 
 // Two of three members retire. They wait, and keep their files, from which pontoon recover can create a cluster.
@@ -210,7 +210,7 @@ func TestRetiredMemberNeedsNewCertificate(t *testing.T) {
 	s.Kill(3)
 	harness.Must(t, os.RemoveAll(filepath.Join(s.DataDir(3), "wal")))
 	s.Spawn(3, certificate(3)...).WantFailure(1, "pontoon://pontoon/member/4")
-	waitForVoters(s, 1, 1, 2, 3)
+	waitForVoters(s.Procs[1], []uint64{1, 2, 3})
 	cluster := fmt.Sprintf("1=%s,2=%s,4=%s", s.Peer(1), s.Peer(2), s.Peer(3))
 	s.Spawn(3, append(certificate(4), "--id", "4", "--cluster", cluster, "--data-dir", s.DataDir(3))...)
 	wantRejoined(s, 4)

@@ -35,7 +35,7 @@ type DiskPlanner struct {
 }
 
 // snapshotBackoff keeps a member from writing one snapshot after another if they free nothing, for example because a
-// log file cannot be deleted. It counts measurements, which are lookEvery apart.
+// log file cannot be deleted. It counts measurements, which are checkEvery apart.
 type snapshotBackoff struct {
 	oldFiles int64 // space.Disk.OldFiles when the pauses began
 	pause    int   // measurements between requests
@@ -43,7 +43,7 @@ type snapshotBackoff struct {
 }
 
 const (
-	maxSnapshotPause = int(time.Minute / lookEvery)
+	maxSnapshotPause = int(time.Minute / checkEvery)
 	minFilesChange   = 4 << 20 // bytes; smaller changes in the old files do not show that a snapshot would help
 )
 
@@ -66,7 +66,7 @@ func (b *snapshotBackoff) allows(due bool, oldFiles int64) bool {
 }
 
 // capacitySamples is the number of measurements whose median is the usual capacity.
-const capacitySamples = int(6 * time.Second / lookEvery)
+const capacitySamples = int(6 * time.Second / checkEvery)
 
 // MakeRoom frees what no longer fits on the disk, and returns the free space after that, in bytes. Monitor gets the
 // free space from it, so that backups are gone before a write would be rejected because of them.

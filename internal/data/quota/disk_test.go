@@ -27,7 +27,7 @@ func TestSnapshotsThatFreeNothing(t *testing.T) {
 	}
 	requestsIn := func(d time.Duration) int {
 		requests = 0
-		for range d / lookEvery {
+		for range d / checkEvery {
 			if _, err := planner.MakeRoom(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -39,7 +39,7 @@ func TestSnapshotsThatFreeNothing(t *testing.T) {
 		t.Errorf("%d snapshots were requested in an hour, want about one a minute", got)
 	}
 	files.Log += space.Segment
-	if got := requestsIn(lookEvery); got != 1 {
+	if got := requestsIn(checkEvery); got != 1 {
 		t.Errorf("%d snapshots were requested when the log grew, want 1", got)
 	}
 }

@@ -111,7 +111,8 @@ func (m *Monitor) Full() bool {
 // the cluster is full, and errs.MemberFull if only this member is.
 func (m *Monitor) Check(c *kv.Command) error {
 	cluster := m.clusterShortage()
-	if cluster != api.DiskFull && m.deletes.Load()+m.renewals.Load() != 0 {
+	hasUsedAllowance := m.deletes.Load() != 0 || m.renewals.Load() != 0
+	if cluster != api.DiskFull && hasUsedAllowance {
 		m.deletes.Store(0)
 		m.renewals.Store(0)
 	}
@@ -225,10 +226,14 @@ func (m *Monitor) MaxState(current int64) (int64, api.Shortage) {
 // cannot hold even the data cannot lower the current limit, because writes would be rejected anyway.
 func (m *Monitor) maxStateInMemory(voters space.Voters, current int64) int64 {
 	overhead := m.overhead.Load()
-	forAll := m.Memory.MaxState(m.MaxData(), overhead)
+	fitsAllVoters := m.Memory.MaxState(m.MaxData(), overhead)
 	maxData := cmp.Or(voters.MaxDataWithoutMinority(m.Data()), m.MaxData())
-	withoutMinority := m.Memory.MaxState(maxData, overhead)
-	return min(max(forAll, current), withoutMinority)
+	fitsWithoutMinority := m.Memory.MaxState(maxData, overhead)
+
+	// The limit rises only as far as all voters have room, including such a minority.
+	raised := max(current, fitsAllVoters)
+	// It falls only as far as the other voters require.
+	return min(raised, fitsWithoutMinority)
 }
 
 // maxRecentHistory returns space.Memory.MaxRecentHistory, unless this member is in a minority that cannot hold the data.
@@ -265,7 +270,7 @@ func (m *Monitor) SetDisk(free int64) {
 }
 
 const (
-	lookEvery = 250 * time.Millisecond
+	checkEvery = 250 * time.Millisecond
 	// While memory is low, Watch runs the garbage collector to detect freed memory. The pause between collections
 	// doubles up to this limit. It starts short because aborting slow requests often ends a shortage at once.
 	collectEvery = 10 * time.Second
@@ -278,7 +283,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	var meter overheadMeter
 	memoryWasLow := false
 	volumeWasTooSmall := false
-	pause := lookEvery
+	pause := checkEvery
 	for {
 		m.CheckDisk(free, log)
 
@@ -291,7 +296,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 			pause = min(2*pause, collectEvery)
 		}
 		if !exceeds(m.heap.Load(), m.Memory.MaxHeap()) {
-			pause = lookEvery
+			pause = checkEvery
 		}
 		m.overhead.Store(meter.add(time.Now(), m.heap.Load(), m.data.Load()+m.history.Load()))
 
@@ -312,7 +317,7 @@ func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 			volumeWasTooSmall = tooSmall
 			m.logVolume(tooSmall, log)
 		}
-		if wait.Sleep(ctx, lookEvery) != nil {
+		if wait.Sleep(ctx, checkEvery) != nil {
 			return
 		}
 	}

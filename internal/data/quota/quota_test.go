@@ -177,7 +177,7 @@ func TestWatch(t *testing.T) {
 		}()
 		expectLog := func(want string) {
 			t.Helper()
-			time.Sleep(2 * lookEvery)
+			time.Sleep(2 * checkEvery)
 			synctest.Wait()
 			lines := logged.TakeAll()
 			if want == "" {
