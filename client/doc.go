@@ -13,7 +13,7 @@
 // The options of a method can be nil. For requests without a method of their own, use [Client.Do]:
 // docs/api.md lists all requests, and package pontoon/api has the JSON types.
 //
-// Importing this package raises the versions of etcd's client and of gRPC in your go.mod to those of the server. To keep
+// Importing this package upgrades etcd's client and gRPC in your go.mod to the server's versions. To keep
 // yours, see "Keep an older etcd client" in docs/clients.md.
 //
 // # Errors

@@ -23,7 +23,7 @@ func initialChange(revision int, keys ...string) string {
 	return streamLine(revision, keys, `,"initial":true`)
 }
 
-// initialPart returns a line of an initial list that is continued.
+// initialPart returns a non-final line of an initial list.
 func initialPart(revision int, keys ...string) string {
 	return streamLine(revision, keys, `,"initial":true,"more":true`)
 }
@@ -50,7 +50,7 @@ func receiveAll(watch iter.Seq2[api.Change, error]) (changes []received, failure
 			if e, _ := errors.AsType[*Error](err); e != nil {
 				err = e.Code
 			}
-			failure += err.Error() // a second error would spoil the comparison
+			failure += err.Error() // a second error fails the comparison
 			continue
 		}
 		var keys []string

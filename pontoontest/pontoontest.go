@@ -13,7 +13,7 @@
 // The package requires Linux (macOS is untested), and the go command to build the server (see [Binary]). Like
 // t.Fatal, its functions must be called from the goroutine that runs the test.
 //
-// Importing this package raises the versions of etcd's client and of gRPC in your go.mod to those of the server. To keep
+// Importing this package upgrades etcd's client and gRPC in your go.mod to the server's versions. To keep
 // yours, see "Keep an older etcd client" in docs/clients.md.
 package pontoontest
 

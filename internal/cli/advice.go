@@ -12,7 +12,7 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// This file finds what an operator may want to change, mostly in the configuration. Such advice does not affect the verdict.
+// This file finds what an operator may want to change, mostly in the configuration. Advice never affects the verdict.
 
 // advice returns the advice that is not about a particular member.
 func (s survey) advice() (all []string) {

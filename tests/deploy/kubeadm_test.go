@@ -26,8 +26,8 @@ spec:
       ports: [{name: probe-port, containerPort: %s}]
 `
 
-// The step "check" of swap.sh finds the node's addresses and programs, and refuses a node that the other steps would
-// fail on. The node is a directory in which etcd's programs and Pontoon are scripts.
+// The step "check" of swap.sh finds the node's addresses and binaries, and refuses a node that the other steps would
+// fail on. The node is a directory in which etcd's binaries and Pontoon are scripts.
 func TestKubeadmCheck(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "kubectl", "curl")

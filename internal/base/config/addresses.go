@@ -31,8 +31,8 @@ func (c *Config) HTTPPort() Endpoint {
 	return Endpoint{Addr: c.ListenClient, Flag: c.ClientFlag, TLS: c.Secure()}
 }
 
-// LoopbackAdvice says how to let other machines reach a member whose client ports all have loopback addresses. For other
-// members, it returns "".
+// LoopbackAdvice says how to let other machines reach a member whose client ports all have loopback addresses. For
+// other members, it returns "".
 func (c *Config) LoopbackAdvice() string {
 	isReachable := func(e Endpoint) bool { return e.Addr != "" && !e.isLocal() }
 	switch {

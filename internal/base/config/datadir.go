@@ -61,8 +61,8 @@ func (c *Config) locateData(dir string) (err error) {
 }
 
 // defaultToOwnDataDir uses PONTOON_DATA_DIR if etcd's settings name no data directory. The container image sets that
-// variable to its volume. A member that already has etcd's default directory, NAME.etcd, must not start empty elsewhere,
-// so it keeps that directory.
+// variable to its volume. A member that already has etcd's default directory, NAME.etcd, must not start empty
+// elsewhere, so it keeps that directory.
 func (s etcdSettings) defaultToOwnDataDir(environ []string) error {
 	var dir string
 	for _, e := range environ {

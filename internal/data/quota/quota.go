@@ -230,7 +230,7 @@ func (m *Monitor) maxStateInMemory(voters space.Voters, current int64) int64 {
 	maxData := cmp.Or(voters.MaxDataWithoutMinority(m.Data()), m.MaxData())
 	fitsWithoutMinority := m.Memory.MaxState(maxData, overhead)
 
-	// The limit rises only as far as all voters have room, including such a minority.
+	// The limit rises only to what fits on all voters, including such a minority.
 	raised := max(current, fitsAllVoters)
 	// It falls only as far as the other voters require.
 	return min(raised, fitsWithoutMinority)
