@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,12 +44,12 @@ type received struct {
 	initial  bool
 }
 
-// receiveAll returns the changes of a watch, and the code of its error. An error without a code is returned as text.
+// receiveAll returns the changes of a watch, and the code of its error, or the text if it is not an *Error.
 func receiveAll(watch iter.Seq2[api.Change, error]) (changes []received, failure string) {
 	for change, err := range watch {
 		if err != nil {
 			if e, _ := errors.AsType[*Error](err); e != nil {
-				err = e.Code
+				err = cmp.Or(e.Code, "no code")
 			}
 			failure += err.Error() // a second error fails the comparison
 			continue
@@ -169,7 +170,7 @@ func TestWatchResumes(t *testing.T) {
 		},
 		"all members are down": {
 			responses:   []member{down},
-			wantError:   "", // there is no response, so the error has no code
+			wantError:   "no code", // there is no response
 			wantQueries: []string{""},
 		},
 		"not JSON": {

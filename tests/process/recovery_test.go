@@ -243,10 +243,10 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 			first := func(flags ...string) *harness.Process { return s.Spawn(1, append(flags, own...)...) }
 			first().WaitReady()
 			s.Procs[1].Put("my-key", "hello")
-			for range 2 {
-				s.Join(1)
-				waitForVoters(s.Procs[s.Listed], []uint64{1, 2, 3}[:s.Listed])
-			}
+			s.Join(1)
+			waitForVoters(s.Procs[2], []uint64{1, 2})
+			s.Join(1)
+			waitForVoters(s.Procs[3], []uint64{1, 2, 3})
 
 			s.KillAll()
 			s.DeleteData(1)

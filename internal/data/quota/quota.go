@@ -201,7 +201,7 @@ func (m *Monitor) DiskLow() bool { return m.disk.Load() != api.NoShortage }
 // DiskFree returns the free disk space when it was last checked.
 func (m *Monitor) DiskFree() int64 { return m.free.Load() }
 
-// MaxData returns the memory limit for the data. Zero means no limit.
+// MaxData returns the memory limit for the data, which is the lowest limit of any voter. Zero means no limit.
 func (m *Monitor) MaxData() int64 { return m.maxData.Load() }
 
 // SetMaxData changes the limit that MaxData returns.
@@ -227,8 +227,8 @@ func (m *Monitor) MaxState(current int64) (int64, api.Shortage) {
 func (m *Monitor) maxStateInMemory(voters space.Voters, current int64) int64 {
 	overhead := m.overhead.Load()
 	fitsAllVoters := m.Memory.MaxState(m.MaxData(), overhead)
-	maxData := cmp.Or(voters.MaxDataWithoutMinority(m.Data()), m.MaxData())
-	fitsWithoutMinority := m.Memory.MaxState(maxData, overhead)
+	maxDataWithoutMinority := cmp.Or(voters.MaxDataWithoutMinority(m.Data()), m.MaxData())
+	fitsWithoutMinority := m.Memory.MaxState(maxDataWithoutMinority, overhead)
 
 	// The limit rises only to what fits on all voters, including such a minority.
 	raised := max(current, fitsAllVoters)
