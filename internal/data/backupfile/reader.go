@@ -29,7 +29,7 @@ func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 	err := r.Each(visit)
 	if _, invalid := errors.AsType[*errs.Error](err); invalid {
 		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one; "+
-			`if the file is not from pontoon backup, see "Import from etcd, Consul or Redis" in docs/recipes.md`, err)
+			`if the file is not from pontoon backup, see "Import from etcd or Consul" in docs/recipes.md`, err)
 	}
 	if err != nil {
 		return api.Trailer{}, err

@@ -8,7 +8,7 @@ import (
 
 // The error for a file from another store names a section that exists.
 func TestForeignFileRefersToRecipe(t *testing.T) {
-	const section = "Import from etcd, Consul or Redis"
+	const section = "Import from etcd or Consul"
 	_, err := Verify(strings.NewReader(`[{"Key": "a", "Value": "Yg=="}]` + "\n"))
 	if err == nil || !strings.Contains(err.Error(), section) {
 		t.Errorf("Verify returned %v, want an error that mentions %q", err, section)
