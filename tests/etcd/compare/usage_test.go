@@ -23,7 +23,8 @@ func cpuSeconds(members ...*member) (sum float64) {
 
 // busySecond waits for one second, and returns the CPU seconds that all members have used, or zero if they were idle.
 func (c *cluster) busySecond() float64 {
-	const idle = 0.05 // heartbeats and timers use less
+	const idlePerMember = 0.05 // heartbeats and timers use less
+	idle := idlePerMember * float64(len(c.members))
 	before := cpuSeconds(c.members...)
 	time.Sleep(time.Second)
 	if used := cpuSeconds(c.members...) - before; used > idle {
