@@ -44,7 +44,7 @@ type received struct {
 	initial  bool
 }
 
-// receiveAll returns the changes of a watch, and the code of its error, or the text if it is not an *Error.
+// receiveAll returns a watch's changes and its error code. If the error is not an *Error, failure is the error's text.
 func receiveAll(watch iter.Seq2[api.Change, error]) (changes []received, failure string) {
 	for change, err := range watch {
 		if err != nil {
