@@ -90,8 +90,15 @@ func TestSnapshotOfEtcd34(t *testing.T) {
 	app := m.dial(t, "app", "secret")
 	list, err := app.Get(t.Context(), "app/", clientv3.WithPrefix())
 	harness.Must(t, err)
-	if len(list.Kvs) != 2 || string(list.Kvs[0].Value) != "blue" || list.Kvs[1].ModRevision != 3 || list.Kvs[1].Lease == 0 {
-		t.Errorf("the keys are %v, want app/color with the value blue, and app/lock at revision 3 with a lease", list.Kvs)
+	if len(list.Kvs) != 2 {
+		t.Fatalf("the keys are %v, want app/color and app/lock", list.Kvs)
+	}
+	color, lock := list.Kvs[0], list.Kvs[1]
+	if string(color.Value) != "blue" {
+		t.Errorf("app/color is %q, want blue", color.Value)
+	}
+	if lock.ModRevision != 3 || lock.Lease == 0 {
+		t.Errorf("app/lock is %v, want revision 3 and a lease", lock)
 	}
 	if _, err := app.Put(t.Context(), "app/color", "red"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("a write by a read-only user returns %v, want %v", err, rpctypes.ErrPermissionDenied)
