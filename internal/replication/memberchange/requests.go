@@ -72,6 +72,22 @@ func (c *Changer) TransferLeader(ctx context.Context, to uint64) error {
 	return err
 }
 
+// StepDown transfers this member's own leadership, and returns when it knows the next leader. Unlike TransferLeader, it
+// never forwards the request to that leader. If several members are stopping, each would otherwise keep asking for its
+// own successor, and they would pass the leadership back and forth.
+func (c *Changer) StepDown(ctx context.Context, to uint64) error {
+	change := membership.TableChange{
+		Version: membership.ChangeVersion,
+		Op:      membership.OpTransferLeader,
+		Member:  membership.Member{ID: to},
+	}
+	err := Submit(ctx, c.o.ConfChangeC, c.o.Stopped, change)
+	if errors.Is(err, errs.CommitTimeout) { // this member is no longer the leader, or ctx has ended
+		return c.o.Node.CatchUp(ctx)
+	}
+	return err
+}
+
 var publishTask = logging.Task{
 	Name:    "address publication",
 	Message: "could not publish the addresses; will retry",
