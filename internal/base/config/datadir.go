@@ -25,9 +25,14 @@ func LocateData(dir string) (string, error) {
 }
 
 // hasFile reports whether a data directory contains the named file. It returns unexpected errors, because guessing
-// could make a member start without its data.
+// could make a member start without its data. For the same reason, a link counts even if its target is missing or
+// inaccessible.
 func hasFile(dir, name string) (bool, error) {
-	_, err := os.Stat(filepath.Join(dir, name))
+	path := filepath.Join(dir, name)
+	_, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+		_, err = os.Lstat(path)
+	}
 	switch {
 	case err == nil:
 		return true, nil
@@ -61,7 +66,7 @@ func (c *Config) locateData(dir string) (err error) {
 }
 
 // defaultToOwnDataDir uses PONTOON_DATA_DIR if etcd's settings name no data directory. The container image sets that
-// variable to its volume. A member that already has etcd's default directory, NAME.etcd, must not start empty
+// variable to its volume. A member that may already have etcd's default directory, NAME.etcd, must not start empty
 // elsewhere, so it keeps that directory.
 func (s etcdSettings) defaultToOwnDataDir(environ []string) error {
 	var dir string
@@ -78,10 +83,11 @@ func (s etcdSettings) defaultToOwnDataDir(environ []string) error {
 	hasEtcdDir, err1 := hasFile(".", etcdDir)
 	hasNestedEtcdDir, err2 := hasFile(dir, etcdDir)
 	hasMember, err3 := hasFile(dir, "member")
+	mayHaveEtcdDir := hasEtcdDir || err1 != nil // the working directory may be inaccessible
 	switch err := errors.Join(err1, err2, err3); {
 	case isUnexplained(err):
 		return err
-	case hasEtcdDir && !hasMember:
+	case mayHaveEtcdDir && !hasMember:
 		return nil
 	case hasNestedEtcdDir:
 		return errTwoDataDirs(filepath.Join(dir, etcdDir), dir)

@@ -54,6 +54,7 @@ func TestUnknownLayout(t *testing.T) {
 func TestDataDirVariableWithEtcdSettings(t *testing.T) {
 	for _, x := range []struct {
 		existing []string // directories
+		links    []string // links to a directory that is missing, for example because it is not mounted
 		flags    []string
 		want     string // the data directory; empty if the member must refuse to start
 	}{
@@ -63,6 +64,9 @@ func TestDataDirVariableWithEtcdSettings(t *testing.T) {
 		{existing: []string{"default.etcd", "volume/member"}},
 		{existing: []string{"volume/default.etcd"}},
 		{existing: []string{"volume/default.etcd"}, flags: []string{"--data-dir", "chosen"}, want: "chosen"},
+		{links: []string{"default.etcd"}, want: "default.etcd"},
+		{existing: []string{"volume"}, links: []string{"volume/default.etcd"}},
+		{existing: []string{"default.etcd", "volume"}, links: []string{"volume/member"}},
 	} {
 		t.Chdir(t.TempDir())
 		for _, dir := range x.existing {
@@ -70,11 +74,16 @@ func TestDataDirVariableWithEtcdSettings(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		for _, link := range x.links {
+			if err := os.Symlink("missing", link); err != nil {
+				t.Fatal(err)
+			}
+		}
 		c, err := Parse(append([]string{"etcd"}, x.flags...), []string{"PONTOON_DATA_DIR=volume"})
 		if x.want == "" {
-			wantUsageError(t, fmt.Sprint(x.existing), err, "choose one with --data-dir")
+			wantUsageError(t, fmt.Sprint(x.existing, x.links), err, "choose one with --data-dir")
 		} else if err != nil || c.FlagDataDir() != x.want {
-			t.Errorf("with %q and %q, the data is in %s (%v), want %s", x.existing, x.flags, c.FlagDataDir(), err, x.want)
+			t.Errorf("%+v: the data is in %s (%v), want %s", x, c.FlagDataDir(), err, x.want)
 		}
 	}
 }
