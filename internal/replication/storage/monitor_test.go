@@ -1,0 +1,134 @@
+package storage
+
+import (
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pontoon/internal/base/logging"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/disktest"
+)
+
+// monitoredStore is a store whose files are monitored in virtual time.
+type monitoredStore struct {
+	*Store
+	t             *testing.T
+	snapshotIndex atomic.Uint64
+	last          uint64 // index of the last entry
+}
+
+// monitor starts to monitor a new store, whose log has three segments.
+func monitor(t *testing.T) *monitoredStore {
+	d, _ := newTestDir(t, t.TempDir())
+	s := &monitoredStore{Store: d, t: t, last: 1}
+	s.log = logging.TrackFailures(quietLog)
+	s.snapshotIndex.Store(1)
+	for len(disktest.Segments(t, s.Dir)) < 3 {
+		s.last++
+		s.mustSave(t, hardState(1, 0, s.last), crashEntry(s.last, 1))
+	}
+	go s.MonitorFiles(t.Context(), s.snapshotIndex.Load)
+	s.wantReport(false)
+	return s
+}
+
+// wantReport lets 30 seconds pass, and checks whether the store reports deleted files.
+func (s *monitoredStore) wantReport(want bool) {
+	s.t.Helper()
+	time.Sleep(30 * time.Second)
+	synctest.Wait()
+	if got := logging.Failures(s.log); (len(got) > 0) != want {
+		s.t.Errorf("the failing tasks are %q; want a report: %t", got, want)
+	}
+}
+
+// writeNext writes the snapshot of a new entry, and returns its header.
+func (s *monitoredStore) writeNext() SnapshotHeader {
+	s.last++
+	s.mustSave(s.t, hardState(1, 0, s.last), entry(s.last, 1))
+	h := SnapshotHeader{Index: s.last, Term: 1, Members: singleMember()}
+	state := kv.NewClusterState()
+	state.SetApplied(h.Index)
+	s.mustSnapshot(s.t, h, state)
+	return h
+}
+
+func (s *monitoredStore) segment(i int) string { return disktest.Segments(s.t, s.Dir)[i] }
+
+func TestMonitorReportsDeletedFiles(t *testing.T) {
+	for _, row := range []struct {
+		name       string
+		path       func(*monitoredStore) string
+		repairable bool // by the next snapshot
+	}{
+		{"the data directory", func(s *monitoredStore) string { return s.Dir }, false},
+		{"the log", (*monitoredStore).LogDir, false},
+		{"the newest segment", func(s *monitoredStore) string { return s.segment(2) }, false},
+		{"the oldest segment", func(s *monitoredStore) string { return s.segment(0) }, true},
+		{"the snapshot", func(s *monitoredStore) string { return s.SnapshotPath(1) }, true},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := monitor(t)
+				must(t, os.RemoveAll(row.path(s)))
+				s.wantReport(true)
+				if present(s.SnapshotDir()) {
+					s.snapshotIndex.Store(s.writeNext().Index)
+				}
+				s.wantReport(!row.repairable)
+			})
+		})
+	}
+}
+
+func TestMonitorIgnoresOwnDeletions(t *testing.T) {
+	for _, installs := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := monitor(t)
+			h := s.writeNext()
+			if installs {
+				must(t, s.Install(h.Raft().Metadata, hardState(1, 0, h.Index), nil))
+			}
+			s.mustPurge(t, h.Index)
+			time.Sleep(3 * time.Second) // a check sees the previous index
+			synctest.Wait()
+			if got := logging.Failures(s.log); len(got) > 0 {
+				t.Errorf("while the snapshot is being replaced, the failing tasks are %q, want none", got)
+			}
+			s.snapshotIndex.Store(h.Index)
+			s.wantReport(false)
+		})
+	}
+}
+
+func TestMonitorIgnoresJoiningMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &monitoredStore{Store: openTestDir(t, t.TempDir()), t: t}
+		s.log = logging.TrackFailures(quietLog)
+		must(t, s.Bootstrap(1, threeMembers(), nil))
+		go s.MonitorFiles(t.Context(), s.snapshotIndex.Load)
+		s.wantReport(false)
+	})
+}
+
+// A directory that cannot be read neither causes the report nor ends it. A symlink loop is unreadable even for root.
+func TestMonitorIgnoresUnreadableDirectory(t *testing.T) {
+	for _, name := range []string{"wal", "snap"} {
+		for _, deleted := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				s := monitor(t)
+				dir := filepath.Join(s.Dir, name)
+				must(t, os.RemoveAll(dir))
+				if deleted {
+					s.wantReport(true)
+				}
+				must(t, os.Symlink(name, dir))
+				s.wantReport(deleted)
+			})
+		}
+	}
+}
