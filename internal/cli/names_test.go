@@ -29,7 +29,7 @@ func TestCommandsShowNames(t *testing.T) {
 
 	for _, row := range []struct{ command, want string }{
 		{"status", `member etcd-b is the leader; member etcd-a has a problem`},
-		{"status", `\nID +NAME +ROLE.*\n1 +etcd-a +follower.*\n.*\n3 +etcd-c +voter.*\n4 +- +learner`},
+		{"status", `\nID +NAME +ROLE +PEER URL .*\n1 +etcd-a +follower.*\n.*\n3 +etcd-c +voter.*\n4 +- +learner`},
 		{"status", `member etcd-a: --heartbeat-interval is 1s, but 100ms on member etcd-b`},
 		{"members", `^1 +etcd-a +voter.*\n.*\n.*\n4 +- +learner`},
 	} {

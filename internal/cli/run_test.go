@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
 	"iter"
 	"net/http"
 	"net/http/httptest"
@@ -42,6 +43,43 @@ func TestLockWait(t *testing.T) {
 		if code != 4 || !strings.HasSuffix(stderr, want) {
 			t.Errorf("--wait %s: exit code %d, %q", wait, code, stderr)
 		}
+	}
+}
+
+// The exit code shows that a lock was lost, even if the command has ended before a renewal could notice.
+func TestLockLostBeforeRenewal(t *testing.T) {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, "/v1/leases/") {
+			w.WriteHeader(http.StatusNotFound)
+			fmt.Fprint(w, `{"code":"lease_not_found","status":404}`)
+			return
+		}
+		fmt.Fprint(w, `{"lease":"5","mod_revision":7}`)
+	}))
+	defer member.Close()
+	for _, script := range []string{"exit 0", "exit 4"} {
+		code, _, stderr := runCommand(t, "lock", "l", "--endpoints", member.URL, "--ttl=1h", "--", "sh", "-c", script)
+		if code != 1 || !strings.Contains(stderr, "lost the lock") {
+			t.Errorf("%s: exit code %d, %q; want 1 and a message about the lost lock", script, code, stderr)
+		}
+	}
+}
+
+func TestPutUnderWithTTL(t *testing.T) {
+	requests := make(chan string, 1)
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body) // an incomplete body fails the test
+		requests <- string(body)
+		fmt.Fprint(w, `{"succeeded":true}`)
+	}))
+	defer member.Close()
+	t.Setenv("PONTOON_FENCE", "7")
+	code, _, stderr := runCommand(t, "put", "--endpoints", member.URL, "--under", "l", "--ttl", "90s", "k", "v")
+	if code != 0 {
+		t.Fatalf("put --under: exit code %d, %q; want 0", code, stderr)
+	}
+	if got, want := <-requests, `"ttl":"1m30s"`; !strings.Contains(got, want) {
+		t.Errorf("the transaction is %s, want it to contain %s", got, want)
 	}
 }
 

@@ -437,6 +437,11 @@ func TestTrustEndsWithItsAuthority(t *testing.T) {
 	if allocations := testing.AllocsPerRun(100, func() { id.Trusts(now) }); allocations > 0 {
 		t.Errorf("Trusts allocates %v times, want 0: it must not verify a listed authority again", allocations)
 	}
+	expiredCA := *ca.Cert
+	expiredCA.NotAfter = time.Now().Add(-time.Hour)
+	if id.Trusts(&tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{now.VerifiedChains[0][0], &expiredCA}}}) {
+		t.Error("trusted although its authority has expired")
+	}
 	write(t, file, string(after))
 	refresh(t, time.Now(), id)
 	if id.Trusts(now) {

@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -80,6 +82,38 @@ func TestWalkHash(t *testing.T) {
 			t.Errorf("%+v: the position or the page size changes the hash", queries[i])
 		}
 	}
+}
+
+// A field that queryHash leaves out would let a cursor continue another query.
+func TestQueryHashCoversAllFields(t *testing.T) {
+	mayChange := []string{"After", "AfterIsPrefix", "Limit", "MaxBytes"} // from page to page
+	var q kv.Query
+	empty := queryHash(&q)
+	var check func(reflect.Value)
+	check = func(parent reflect.Value) {
+		for field, value := range parent.Fields() {
+			switch {
+			case slices.Contains(mayChange, field.Name):
+				continue
+			case value.Kind() == reflect.Struct:
+				check(value)
+				continue
+			case value.Kind() == reflect.String:
+				value.SetString("a")
+			case value.Kind() == reflect.Bool:
+				value.SetBool(true)
+			case value.CanInt():
+				value.SetInt(1)
+			default:
+				t.Fatalf("cannot set the field %s of type %s; add it to queryHash and to this test", field.Name, field.Type)
+			}
+			if queryHash(&q) == empty {
+				t.Errorf("the field %s does not change the hash; add it to queryHash", field.Name)
+			}
+			value.SetZero()
+		}
+	}
+	check(reflect.ValueOf(&q).Elem())
 }
 
 func FuzzCursor(f *testing.F) {
