@@ -206,8 +206,7 @@ func (e *engine) swapInComposeFile() {
 	e.do("docker compose up -d && " + etcdctl + "put a before")
 	e.do(steps[0])
 	configure(pontoonImage, "/etcd-data", "data:/unused")
-	commands, _, _ := strings.Cut(steps[1], "# →")
-	e.do(commands + " || echo stopped # → …/etcd-data contains no data from etcd…stopped")
+	e.do(strings.TrimSpace(steps[1]) + " || echo stopped # → …/etcd-data contains no data from etcd…stopped")
 	wantValues("before")
 
 	// The page mounts the copy. Here it goes to a volume, because the test could not delete files that belong to root.
@@ -218,15 +217,15 @@ func (e *engine) swapInComposeFile() {
 	wantValues("before")
 
 	configure(pontoonImage, "/etcd-data", "data:/etcd-data")
-	e.do(steps[1])
+	e.do(steps[1] + "# → …Verdict: the swap can go ahead on this member.…")
 	wantValues("before")
-	e.do(steps[2])
+	e.do(steps[2] + "# → Healthy…")
 	e.do(etcdctl + "put b after")
 
 	steps = e.blocks("Go back to etcd")
 	e.do("token=" + harness.Submatches(`--initial-cluster-token (\S+)`, e.do(steps[0]))[0])
 	e.do(steps[1])
 	configure(*dockerEtcdImage, "/etcd-data/restored", "data:/etcd-data")
-	e.do(steps[2])
+	e.do(steps[2] + "# → …is healthy…")
 	wantValues("before after")
 }
