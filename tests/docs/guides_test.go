@@ -72,6 +72,7 @@ func TestEnableTLS(t *testing.T) {
 			s.doWithSSH(steps[0])
 			s.doWithSSH(steps[1])
 			check()
+			s.do("export PONTOON_TOKEN=deleted PONTOON_USER=deleted:password") // they must not take precedence over the secret
 			s.awaitHealthy(steps[2])
 			s.do(strings.Replace(steps[3], "curl", "command curl", 1))
 			check()
@@ -251,13 +252,6 @@ func TestEtcdGuide(t *testing.T) {
 	}
 	s.do("etcdctl --user root:new user list # → …root…")
 	s.runOn(1, "grep -r reset /etc/default || find /var/lib -name root.key | wc -l # → 0")
-
-	s.do(`export ETCDCTL_USER=root:new; etcdctl user add -- '-root :password'; etcdctl auth disable`)
-	s.do("etcdctl user delete root")
-	s.follow("etcd", "Delete all users and roles", "Delete all users and roles") // it can be repeated
-	s.do("etcdctl user list; etcdctl role list | grep -vx root || true # → root")
-	s.do("grep -c 'prefix web/' old-users.txt # → 2") // for reading and for writing
-	s.do("ETCDCTL_USER=root:new etcdctl get web/greeting > /dev/null 2>&1 || echo rejected # → rejected")
 }
 
 // TestSwapGuide swaps the only member of an etcd cluster, and goes back. tests/etcd covers larger clusters.

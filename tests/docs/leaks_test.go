@@ -302,6 +302,11 @@ func (s *machines) deleteTokens(l leak, blocks []readmeBlock) {
 	if !l.noSecret { // the tokens must survive as long as their rights cannot be saved
 		s.do("ln -s /dev/full old-tokens.ndjson\n" + blocks[0].text + "rm old-tokens.ndjson")
 	}
+	own := blocks[0]
+	if l.noSecret {
+		own = blocks[1]
+	}
+	s.wantFailure("pontoon", "token delete", own.text)
 	for _, b := range slices.Concat(blocks, blocks) {
 		s.do(b.text)
 	}
@@ -311,6 +316,24 @@ func (s *machines) deleteTokens(l leak, blocks []readmeBlock) {
 	}
 	if got := s.operator.run("pontoon token list --json | jq -c '[.tokens[].name]'"); got != want {
 		s.T.Fatalf("the remaining tokens are %s, want %s", got, want)
+	}
+}
+
+// wantFailure runs a block in which the first call of a subcommand fails. The block must then fail too, and not print
+// its final list.
+func (s *machines) wantFailure(program, subcommand, block string) {
+	s.T.Helper()
+	const script = `rm -f failed listed
+		%[1]s() {
+			case "$*" in '%[2]s'*) [ -e failed ] || { touch failed; return 1; } ;; esac
+			case "$*" in *--json*) ;; *' list'*) [ ! -e failed ] || touch listed ;; esac
+			command %[1]s "$@"
+		}
+		if { %[3]s } > /dev/null; then echo succeeded; fi
+		unset -f %[1]s; ls failed; [ ! -e listed ] || echo listed`
+	got := s.operator.run(fmt.Sprintf(script, program, subcommand, block))
+	if !strings.HasSuffix(got, "failed") || strings.Contains(got, "succeeded") {
+		s.T.Errorf("%s\nprints %q if %s %s fails, want a failure without a list", block, got, program, subcommand)
 	}
 }
 
@@ -440,5 +463,87 @@ func (s *machines) trustsImpostor(port, command string) bool {
 		if err == nil || strings.Contains(err.Error(), "tls: ") { // otherwise, the client has only closed the connection
 			return err == nil
 		}
+	}
+}
+
+const deleteUsers = "Delete all users and roles"
+
+// newEtcdMember starts a member with etcd's settings, which requires client certificates. It defines the function app,
+// which runs etcdctl as an application whose certificate has the common name web.
+func newEtcdMember(t *testing.T) *machines {
+	harness.Need(t, "etcdctl", "openssl")
+	s := newMachines(t, 1)
+	s.run("go build")
+	s.installEtcd(1, "etcd1=http://10.0.0.1:2380")
+	s.issueCertificates("etc/etcd")
+	s.runOn(1, `install pontoon /usr/local/bin/
+		sed -i /CLIENT_URLS/s/http:/https:/ /etc/default/etcd
+		printf 'ETCD_%s\n' CERT_FILE=/etc/etcd/member.pem KEY_FILE=/etc/etcd/member.key \
+			TRUSTED_CA_FILE=/etc/etcd/own.pem CLIENT_CERT_AUTH=true >> /etc/default/etcd`)
+	s.swap(1)
+	s.Procs[1].WaitForLog("ready to serve")
+	s.do(`unalias etcdctl
+		export ETCDCTL_ENDPOINTS=https://10.0.0.1:2379 ETCDCTL_DIAL_TIMEOUT=1m ETCDCTL_COMMAND_TIMEOUT=1m
+		export ETCDCTL_CACERT=own.pem ETCDCTL_CERT=member.pem ETCDCTL_KEY=member.key
+		app() { (unset ETCDCTL_USER ETCDCTL_PASSWORD; etcdctl "$@" 2> /dev/null || echo rejected); }`)
+	return s
+}
+
+// chooseAuth runs the command in the table row that mentions a situation.
+func (s *machines) chooseAuth(situation string) {
+	s.T.Helper()
+	s.do(harness.Submatches(situation+".*`(auth=[a-z]+)`", sectionText(s.T, "etcd", deleteUsers))[0])
+}
+
+// With certificates and no users, as with kubeadm, the application keeps working.
+func TestLeakWithoutUsers(t *testing.T) {
+	t.Parallel()
+	s := newEtcdMember(t)
+	s.do("etcdctl user add mallory:secret")
+	block := strings.TrimSpace(s.section("etcd", deleteUsers)[0])
+	for _, choice := range []string{"unset auth", "auth=disabled"} {
+		s.do(choice + "\n" + block + " || echo failed # → first set auth…failed")
+		s.do("app put web/greeting hello # → OK")
+	}
+
+	s.chooseAuth("kubeadm")
+	s.do(block)
+	s.do("etcdctl user list 2> /dev/null # → root")
+	s.do("app put web/greeting hello # → OK")
+}
+
+// A cluster that had users ends up closed, whatever the attacker has changed, and its applications get new users.
+func TestLeakWithUsers(t *testing.T) {
+	t.Parallel()
+	for name, attack := range map[string]string{
+		"authentication is enabled":  "",
+		"authentication is disabled": "etcdctl auth disable; etcdctl user delete root",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newEtcdMember(t)
+			users := s.section("etcd", "Add users and enable authentication")[0]
+			s.do(regexp.MustCompile(`user add \w+`).ReplaceAllString(users, "$0:old")) // instead of the prompt
+			s.do("export ETCDCTL_USER=root ETCDCTL_PASSWORD=old; etcdctl user add -- '-root :old'; etcdctl role add spare")
+			s.do(attack)
+
+			s.do("export ETCDCTL_WRITE_OUT=json")
+			s.chooseAuth("had users")
+			block := s.section("etcd", deleteUsers)[0]
+			s.wantFailure("etcdctl", "user delete", block)
+			s.wantFailure("etcdctl", "role delete", block)
+			s.do(block)
+			s.do("etcdctl user list; etcdctl role list | grep -vx root || true # → root")
+			s.do("grep -c 'prefix web/' old-users.txt # → 2") // for reading and for writing
+			s.do("app put web/k v; app --user root:old put web/k v; app --user web:old put web/k v # → rejected\n" +
+				"# → rejected\n# → rejected")
+
+			steps := s.section("etcd", "Recreate users and roles")
+			s.do(steps[0])
+			s.do(`app --user "web:$password" put web/greeting hello # → OK`)
+			s.do("etcdctl user delete web")
+			s.do(strings.ReplaceAll(steps[1], "kube-apiserver-etcd-client", "web"))
+			s.do("app put /registry/k v # → OK")
+		})
 	}
 }
