@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,8 +18,9 @@ import (
 var filesTask = logging.Task{
 	Name:    "data files",
 	Message: "the log or the snapshot was deleted; this member's memory may hold the last copy of the data",
-	Hint:    `do not restart it; run pontoon backup FILE now, and then see "Recover from deleted files" in docs/runbook.md`,
-	Grace:   5 * time.Second, // a new snapshot can replace the latest one during a check
+	Hint: "do not restart the member; run pontoon backup FILE now, " +
+		`and then see "Recover from deleted files" in docs/runbook.md`,
+	Grace: 5 * time.Second, // a new snapshot can replace the latest one during a check
 }
 
 // MonitorFiles reports a deleted log or snapshot until ctx ends. Nothing else would notice, because writes to an open
@@ -35,7 +37,8 @@ func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
 }
 
 // checkSegments returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a log segment
-// that is missing. The remaining segments do not always show that, so it compares them with those of earlier calls.
+// that is missing. The remaining segments do not always reveal the loss, so checkSegments compares them with the
+// segments that earlier calls found. A copy does not replace a segment, because writes still go to the original.
 func (s *Store) checkSegments(index uint64) error {
 	s.segmentsMu.Lock()
 	defer s.segmentsMu.Unlock()
@@ -43,18 +46,25 @@ func (s *Store) checkSegments(index uint64) error {
 	if err != nil {
 		return err
 	}
-
-	seen := slices.Concat(s.neededSegments, names)
-	slices.Sort(seen)
-	seen = slices.Compact(seen)
-	s.neededSegments = seen[firstNeeded(seen, index):]
 	if len(names) == 0 {
 		return fmt.Errorf("%s: %w", filepath.Join(s.LogDir(), "*.wal"), fs.ErrNotExist)
 	}
-	for _, name := range s.neededSegments {
-		if !slices.Contains(names, name) {
-			return fmt.Errorf("%s: %w", filepath.Join(s.LogDir(), name), fs.ErrNotExist)
+
+	names = slices.AppendSeq(names, maps.Keys(s.seenSegments))
+	slices.Sort(names)
+	names = slices.Compact(names)
+	needed := names[firstNeeded(names, index):]
+	maps.DeleteFunc(s.seenSegments, func(name string, _ fs.FileInfo) bool { return name < needed[0] })
+	for _, name := range needed {
+		path := filepath.Join(s.LogDir(), name)
+		info, err := os.Stat(path)
+		if err != nil {
+			return err
 		}
+		if original := s.seenSegments[name]; original != nil && !os.SameFile(original, info) {
+			return fmt.Errorf("%s is a copy, and the original %w", path, fs.ErrNotExist)
+		}
+		s.seenSegments[name] = info
 	}
 	return nil
 }

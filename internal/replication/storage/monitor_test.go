@@ -63,7 +63,7 @@ func TestMonitorReportsDeletedFiles(t *testing.T) {
 	for _, row := range []struct {
 		name       string
 		path       func(*monitoredStore) string
-		repairable bool // by the next snapshot
+		repairable bool // whether the next snapshot repairs the directory
 	}{
 		{"the data directory", func(s *monitoredStore) string { return s.Dir }, false},
 		{"the log", (*monitoredStore).LogDir, false},
@@ -81,6 +81,24 @@ func TestMonitorReportsDeletedFiles(t *testing.T) {
 				}
 				s.wantReport(!row.repairable)
 			})
+		})
+	}
+}
+
+// Moving the log back ends the report. Copying it back does not, because writes still go to the original.
+func TestMonitorAfterLogIsPutBack(t *testing.T) {
+	for _, copied := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := monitor(t)
+			elsewhere := filepath.Join(t.TempDir(), "wal")
+			must(t, os.Rename(s.LogDir(), elsewhere))
+			s.wantReport(true)
+			if copied {
+				must(t, os.CopyFS(s.LogDir(), os.DirFS(elsewhere)))
+			} else {
+				must(t, os.Rename(elsewhere, s.LogDir()))
+			}
+			s.wantReport(copied)
 		})
 	}
 }
@@ -115,7 +133,7 @@ func TestMonitorIgnoresJoiningMember(t *testing.T) {
 	})
 }
 
-// A directory that cannot be read neither causes the report nor ends it. A symlink loop is unreadable even for root.
+// A directory that cannot be read neither triggers the report nor clears it. Even root cannot read a symlink loop.
 func TestMonitorIgnoresUnreadableDirectory(t *testing.T) {
 	for _, name := range []string{"wal", "snap"} {
 		for _, deleted := range []bool{false, true} {
