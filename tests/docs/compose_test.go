@@ -60,7 +60,7 @@ func TestComposeSwap(t *testing.T) {
 	}
 }
 
-// Links lead readers past the page's advice for zsh, where a comment becomes arguments by default.
+// Readers who follow a link to these steps miss the advice for zsh, which by default treats a comment as arguments.
 func TestComposeStepsHaveNoComments(t *testing.T) {
 	_, steps, _ := strings.Cut(harness.ReadFile(t, "../../docs/docker.md"), "## Replace etcd in a Compose file")
 	for _, b := range readmeBlocks(t, steps) {

@@ -42,9 +42,11 @@ func TestDeletedFiles(t *testing.T) {
 					t.Errorf("member %d has %v failing tasks, want at least 1", id, n)
 				}
 			}
-			s.do(`pontoon status || true # → Impaired…do not restart it; run pontoon backup FILE now…"` + deletedFiles + `"…`)
+			s.do(`pontoon status || true # → Impaired…do not restart…run pontoon backup FILE now…"` + deletedFiles + `"…`)
 
 			steps := s.section("runbook", deletedFiles)
+			s.do(steps[0] + "# → …complete: …")
+			s.do("pontoon put web/last 21")
 			s.do(steps[0])
 			stop, start, _ := strings.Cut(steps[1], "systemctl start")
 			for _, id := range row.members {
@@ -58,7 +60,7 @@ func TestDeletedFiles(t *testing.T) {
 				s.do(steps[2])
 			}
 			s.awaitHealthy("pontoon status")
-			s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/last # → 20`)
+			s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/last # → 21`)
 		})
 	}
 }

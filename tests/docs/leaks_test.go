@@ -512,7 +512,8 @@ func TestLeakWithoutUsers(t *testing.T) {
 	s.do("app put web/greeting hello # → OK")
 }
 
-// A cluster that had users ends up closed, whatever the attacker has changed, and its applications get new users.
+// A cluster that had users ends up with authentication enabled, whatever the attacker has changed. Its applications get
+// new users.
 func TestLeakWithUsers(t *testing.T) {
 	t.Parallel()
 	for name, attack := range map[string]string{

@@ -84,7 +84,7 @@ func TestWalkHash(t *testing.T) {
 	}
 }
 
-// A field that queryHash leaves out would let a cursor continue another query.
+// A field that queryHash leaves out would let a cursor continue a different query.
 func TestQueryHashCoversAllFields(t *testing.T) {
 	mayChange := []string{"After", "AfterIsPrefix", "Limit", "MaxBytes"} // from page to page
 	var q kv.Query

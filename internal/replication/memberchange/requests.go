@@ -73,8 +73,8 @@ func (c *Changer) TransferLeader(ctx context.Context, to uint64) error {
 }
 
 // StepDown transfers this member's own leadership, and returns when it knows the next leader. Unlike TransferLeader, it
-// never forwards the request to that leader. If several members are stopping, each would otherwise keep asking for its
-// own successor, and they would pass the leadership back and forth.
+// never forwards the request to that leader. If several members are stopping, each would otherwise keep requesting a
+// transfer to its chosen successor, and they would pass the leadership back and forth.
 func (c *Changer) StepDown(ctx context.Context, to uint64) error {
 	change := membership.TableChange{
 		Version: membership.ChangeVersion,
