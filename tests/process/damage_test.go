@@ -19,6 +19,7 @@ func TestProcessDiskFailure(t *testing.T) {
 	s := harness.StartCluster(t, 1, "--snapshot-entries", "20")
 	snaps := filepath.Join(s.DataDir(1), "snap")
 	harness.Must(t, os.Rename(snaps, snaps+".away"))
+	harness.Must(t, os.Symlink("snap", snaps)) // a loop, because a member keeps serving if the directory is only missing
 	acked := 0
 	poll.Until(t, "the member to exit", func() bool {
 		if s.Procs[1].Returns(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/key-%d", acked), "value") {
@@ -27,6 +28,7 @@ func TestProcessDiskFailure(t *testing.T) {
 		return !s.Procs[1].Running()
 	})
 	s.Procs[1].WantFailure(3, "the disk failed")
+	harness.Must(t, os.Remove(snaps))
 	harness.Must(t, os.Rename(snaps+".away", snaps))
 	s.Start(1)
 	for i := range acked {
