@@ -7,14 +7,15 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"syscall"
+
+	"pontoon/internal/replication/storage"
 )
 
 // becomeOwner makes a process of root run as the user of the member whose data is in dir. Otherwise, the member could
 // not use the files that this process creates there.
 func becomeOwner(dir string) error {
-	info, err := os.Stat(filepath.Join(dir, "LOCK")) // which only the member has created
+	info, err := storage.StatMemberFile(dir)
 	if errors.Is(err, fs.ErrNotExist) || os.Geteuid() != 0 {
 		return nil // opening the directory fails, too, and explains err
 	}

@@ -21,6 +21,7 @@ func TestDeletedFiles(t *testing.T) {
 		path    string
 	}{
 		{"the log of one member", []int{2}, "var/lib/pontoon/wal"},
+		{"the file starts of one member", []int{2}, "var/lib/pontoon/starts"},
 		{"the files of all members", []int{1, 2, 3}, "var/lib/pontoon"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -37,7 +38,7 @@ func TestDeletedFiles(t *testing.T) {
 			}
 			s.do("for i in $(seq 20); do pontoon put web/last $i; done") // a snapshot is due
 			for _, id := range row.members {
-				s.Procs[id].WaitForLog("the log or the snapshot was deleted")
+				s.Procs[id].WaitForLog("a file that the next start needs was deleted")
 				if n := s.Procs[id].Metric("pontoon_failing_tasks"); n < 1 {
 					t.Errorf("member %d has %v failing tasks, want at least 1", id, n)
 				}

@@ -60,15 +60,26 @@ func TestProcessDiskLow(t *testing.T) {
 	s.Procs[1].Stop()
 }
 
-// The server and pontoon recover refuse a data directory without a format number, and say what to do instead.
-func TestOlderDataDirectory(t *testing.T) {
+// The server and pontoon recover refuse a data directory without its format file, and print a command that restores the
+// file. The runbook has the same command.
+func TestMissingFormat(t *testing.T) {
 	t.Parallel()
 	s := harness.StartCluster(t, 1)
+	s.Procs[1].Put("color", "blue")
 	s.Procs[1].Stop()
 	harness.Must(t, os.Remove(filepath.Join(s.DataDir(1), "format")))
-	const hint = "start this member with the version that wrote it"
-	s.Spawn(1).WantFailure(1, hint)
-	harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1)).WantFailure(1, hint)
+	const cause = "format is missing"
+	s.Spawn(1).WantFailure(1, cause)
+	recovery := harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1))
+	recovery.WantFailure(1, cause)
+
+	remedy := harness.Submatches(`(echo .*)`, recovery.Stderr())[0]
+	harness.RunTool(t, "sh", "-c", remedy)
+	s.Start(1)
+	s.Procs[1].Get("color", "blue")
+	if echo, _, _ := strings.Cut(remedy, ">"); !strings.Contains(harness.ReadFile(t, "../../docs/runbook.md"), echo) {
+		t.Errorf("the runbook does not contain %q, want the same command as in the refusal", echo)
+	}
 }
 
 // The backups of all releases stay readable. Never change the files in testdata/backups; add one when the format of

@@ -3,10 +3,12 @@
 package process
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -290,4 +292,46 @@ func TestReplacedMembersMove(t *testing.T) {
 		s.Procs[id].WaitReady()
 		s.Procs[id].Get("my-key", "hello")
 	}
+}
+
+// Without the file LOCK, the directory of a running member is still in use. Once the member has stopped, all commands
+// accept the directory, and its files keep their owner.
+func TestDeletedLockFile(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 2)
+	s.Procs[1].Put("color", "blue")
+	dir := s.DataDir(1)
+	harness.Must(t, os.Remove(filepath.Join(dir, "LOCK")))
+	commands := [][]string{{"recover", "--dry-run"}, {"etcd", "export", "etcd.db"}, {"recover"}}
+	launch := func(args []string, dir string) *harness.Process {
+		return harness.Launch(t, s.Dir, nil, slices.Concat(args, []string{"--data-dir", dir})...)
+	}
+	refused := []*harness.Process{harness.Run(t, s.Command(1))}
+	for _, args := range commands {
+		refused = append(refused, launch(args, dir))
+	}
+	for _, p := range refused {
+		p.WantFailure(1, "is in use by another process")
+	}
+	s.KillAll()
+
+	// As root, the test gives the files to another user, who cannot access the test's own directory.
+	public, err := os.MkdirTemp("/tmp", "pontoon-")
+	harness.Must(t, err)
+	defer os.RemoveAll(public)
+	moved := filepath.Join(public, "data")
+	owner := fmt.Sprint(cmp.Or(os.Geteuid(), 65532))
+	harness.RunTool(t, "mv", dir, moved)
+	harness.RunTool(t, "chown", "-R", owner, public)
+	for _, args := range commands {
+		launch(args, moved).WantExit(0)
+	}
+	if others := harness.RunTool(t, "find", moved, "!", "-user", owner); others != "" {
+		t.Errorf("these files do not belong to the member's user, want none:\n%s", others)
+	}
+
+	harness.RunTool(t, "chown", "-R", fmt.Sprint(os.Geteuid()), public)
+	harness.RunTool(t, "mv", moved, dir)
+	s.Start(1)
+	s.Procs[1].Get("color", "blue")
 }

@@ -17,11 +17,19 @@ func inEtcdLayout(dir string) string { return filepath.Join(dir, "member", "pont
 // unless the member was created with etcd's settings. If LocateData cannot determine the layout, it returns dir and an
 // error.
 func LocateData(dir string) (string, error) {
-	isNested, err := hasFile(inEtcdLayout(dir), "starts") // created with the log
+	isNested, err := hasMemberFiles(inEtcdLayout(dir), "starts") // created with the log
 	if isNested {
 		return inEtcdLayout(dir), nil
 	}
 	return dir, err
+}
+
+// hasMemberFiles is like hasFile, but also recognizes a member's directory from which the named file was deleted.
+func hasMemberFiles(dir, name string) (bool, error) {
+	if found, err := hasFile(dir, name); found || err != nil {
+		return found, err
+	}
+	return hasFile(dir, "synced") // every write to the log updates it
 }
 
 // hasFile reports whether a data directory contains the named file. It returns unexpected errors, because guessing
@@ -54,7 +62,7 @@ func (c *Config) locateData(dir string) (err error) {
 	c.DataDir = inEtcdLayout(dir)
 	c.EtcdDir = filepath.Dir(c.DataDir)
 
-	hasOwnLayout, err := hasFile(dir, "format")
+	hasOwnLayout, err := hasMemberFiles(dir, "format")
 	if hasOwnLayout {
 		return usageError("%s contains the files of a member that was started with Pontoon's flags; "+
 			"to use them with etcd's settings, stop the member and move them to %s", dir, c.DataDir)

@@ -22,20 +22,24 @@ func TestDataDirLayouts(t *testing.T) {
 		return dir
 	}
 
-	dir := withFile("member/pontoon/starts")
-	for _, args := range [][]string{{"--data-dir", dir}, {"etcd", "--data-dir", dir}} {
-		c, err := Parse(args, nil)
-		if err != nil || c.DataDir != filepath.Join(dir, "member", "pontoon") || c.FlagDataDir() != dir {
-			t.Errorf("%q: the data is in %s: %v", args, c.DataDir, err)
+	for _, name := range []string{"starts", "synced"} { // either file may have been deleted
+		dir := withFile("member/pontoon/" + name)
+		for _, args := range [][]string{{"--data-dir", dir}, {"etcd", "--data-dir", dir}} {
+			c, err := Parse(args, nil)
+			if err != nil || c.DataDir != filepath.Join(dir, "member", "pontoon") || c.FlagDataDir() != dir {
+				t.Errorf("%q with only %s: the data is in %s: %v", args, name, c.DataDir, err)
+			}
 		}
 	}
 
-	dir = withFile("format")
-	if c, err := Parse([]string{"--data-dir", dir}, nil); err != nil || c.DataDir != dir || c.EtcdDir != "" {
-		t.Errorf("with Pontoon's flags, the data is in %s: %v", c.DataDir, err)
+	for _, name := range []string{"format", "synced"} {
+		dir := withFile(name)
+		if c, err := Parse([]string{"--data-dir", dir}, nil); err != nil || c.DataDir != dir || c.EtcdDir != "" {
+			t.Errorf("with Pontoon's flags and only %s, the data is in %s: %v", name, c.DataDir, err)
+		}
+		_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
+		wantUsageError(t, "etcd's settings and only "+name, err, "move them to")
 	}
-	_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
-	wantUsageError(t, "etcd's settings", err, "move them to")
 }
 
 // Only a missing file means that a layout is not in use. A symlink loop makes stat fail, even for root.

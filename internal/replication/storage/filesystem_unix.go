@@ -79,6 +79,29 @@ func hasLessThan(f *os.File, n int64) bool {
 // syncAll syncs all file systems.
 func syncAll() { syscall.Sync() }
 
+func tryLockDirExclusive(dir string) (*fileutil.LockedFile, error) {
+	return tryLockDir(dir, syscall.LOCK_EX)
+}
+
+func tryLockDirShared(dir string) (*fileutil.LockedFile, error) {
+	return tryLockDir(dir, syscall.LOCK_SH)
+}
+
+// tryLockDir opens and locks a directory. If the file system cannot lock directories, tryLockDir only opens it.
+func tryLockDir(dir string, mode int) (*fileutil.LockedFile, error) {
+	f, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	err = syscall.Flock(int(f.Fd()), mode|syscall.LOCK_NB)
+	// A file system that emulates flock with fcntl returns EBADF, because a directory cannot be opened for writing.
+	unsupported := errors.Is(err, errors.ErrUnsupported) || err == syscall.EINVAL || err == syscall.EBADF
+	if unsupported {
+		err = nil
+	}
+	return asLock(f, err)
+}
+
 // tryLockShared locks an existing file against tryLockExclusive, and needs only read permission. It takes
 // both kinds of lock, because fileutil chooses one of them at run time.
 func tryLockShared(path string) (*fileutil.LockedFile, error) {
@@ -90,6 +113,11 @@ func tryLockShared(path string) (*fileutil.LockedFile, error) {
 	if err == nil {
 		err = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
 	}
+	return asLock(f, err)
+}
+
+// asLock returns f as a lock, or closes f if the attempt to lock it has failed with err.
+func asLock(f *os.File, err error) (*fileutil.LockedFile, error) {
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		err = fileutil.ErrLocked
 	}

@@ -20,3 +20,7 @@ func hasLessThan(*os.File, int64) bool { return false }
 func syncAll() {}
 
 func tryLockShared(string) (*fileutil.LockedFile, error) { return nil, errors.ErrUnsupported }
+
+func tryLockDirShared(string) (*fileutil.LockedFile, error) { return nil, errors.ErrUnsupported }
+
+func tryLockDirExclusive(string) (*fileutil.LockedFile, error) { return nil, errors.ErrUnsupported }

@@ -6,8 +6,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/shell"
 	"pontoon/internal/data/codec"
 )
 
@@ -35,11 +38,22 @@ func checkFormat(dir string) (isNew bool, err error) {
 		return false, nil // Load reports the damage
 	case err != nil:
 		return false, dataDirError(dir, err)
+	case found == 0:
+		return false, missingFormatError(dir)
 	case found != format:
 		return false, fmt.Errorf("%w: %s was not written by this version of Pontoon (format %d, not %d) and was not changed; "+
 			"start this member with the version that wrote it, or choose another --data-dir", ErrRefused, dir, found, format)
 	}
 	return false, nil
+}
+
+// missingFormatError explains how to restore the format file, whose content is the same for all releases.
+func missingFormatError(dir string) error {
+	path := filepath.Join(dir, formatFile)
+	line := strings.TrimSpace(addChecksum(strconv.Itoa(format)))
+	return fmt.Errorf("%w: %s is missing, and the directory was not changed; if Pontoon did not create the directory, "+
+		"choose another --data-dir; otherwise, restore the file by running this as the member's user: echo %s > %s",
+		ErrRefused, path, line, shell.Quote(path))
 }
 
 func hasEtcdData(dir string) (bool, error) {

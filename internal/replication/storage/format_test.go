@@ -15,8 +15,8 @@ import (
 // A directory in another format is refused before anything in it is created, changed or cleaned up.
 func TestOtherFormatIsRefused(t *testing.T) {
 	for name, x := range map[string]struct{ file, content, want string }{
-		"only a log": {"wal/0.wal", "x", "format 0,"},
-		"a lost log": {"synced", "x", "format 0,"},
+		"only a log": {"wal/0.wal", "x", "format is missing"},
+		"a lost log": {"synced", "x", "format is missing"},
 		"older":      {formatFile, addChecksum(strconv.Itoa(format - 1)), "the version that wrote it"},
 		"newer":      {formatFile, addChecksum(strconv.Itoa(format + 1)), "the version that wrote it"},
 	} {

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"time"
 
@@ -17,18 +18,18 @@ import (
 
 var filesTask = logging.Task{
 	Name:    "data files",
-	Message: "the log or the snapshot was deleted; this member's memory may hold the last copy of the data",
+	Message: "a file that the next start needs was deleted; this member's memory may hold the last copy of the data",
 	Hint: "do not restart the member; run pontoon backup FILE now, " +
 		`and then see "Recover from deleted files" in docs/runbook.md`,
-	Grace: 5 * time.Second, // a new snapshot can replace the latest one during a check
+	Grace: 5 * time.Second, // a file may be missing for a moment, for example while an operator replaces it
 }
 
-// MonitorFiles reports a deleted log or snapshot until ctx ends. Nothing else would notice, because writes to an open
-// file still succeed. snapshotIndex returns the index of the latest snapshot, or 0 if the member has none yet.
+// MonitorFiles reports the loss of any file that the next start needs, until ctx ends. Nothing else would notice,
+// because writes to an open file still succeed, and the other files are read only at start. snapshotIndex returns the
+// index of the latest snapshot, or 0 if the member has none yet. Call MonitorFiles after NextIncarnation.
 func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
 	for ctx.Err() == nil {
-		index := snapshotIndex()
-		err := errors.Join(s.checkSegments(index), s.checkSnapshot(index))
+		err := s.checkFiles(snapshotIndex())
 		if err == nil || errors.Is(err, fs.ErrNotExist) { // other errors do not show whether the files exist
 			filesTask.Report(s.log, err)
 		}
@@ -36,12 +37,24 @@ func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
 	}
 }
 
+// checkFiles returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a missing file.
+func (s *Store) checkFiles(index uint64) error {
+	s.segmentsMu.Lock()
+	defer s.segmentsMu.Unlock()
+	index = max(index, s.purgedBefore) // a newer snapshot may have replaced the caller's
+	return errors.Join(
+		s.checkSegments(index),
+		s.checkSnapshot(index),
+		checkSmallFile(filepath.Join(s.Dir, formatFile), format),
+		checkSmallFile(s.startsPath(), s.starts),
+	)
+}
+
 // checkSegments returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a log segment
 // that is missing. The remaining segments do not always reveal the loss, so checkSegments compares them with the
 // segments that earlier calls found. A copy does not replace a segment, because writes still go to the original.
+// The caller holds segmentsMu.
 func (s *Store) checkSegments(index uint64) error {
-	s.segmentsMu.Lock()
-	defer s.segmentsMu.Unlock()
 	names, err := listSegments(s.LogDir())
 	if err != nil {
 		return err
@@ -76,4 +89,15 @@ func (s *Store) checkSnapshot(index uint64) error {
 	}
 	_, err := os.Stat(s.SnapshotPath(index))
 	return err
+}
+
+// checkSmallFile returns an error that wraps fs.ErrNotExist unless the file at path contains want. An empty file or an
+// outdated copy does not replace the original.
+func checkSmallFile[T any](path string, want T) error {
+	var got T
+	err := readJSON(path, &got)
+	if errors.Is(err, fs.ErrNotExist) || isEnvironmentError(err) || reflect.DeepEqual(got, want) {
+		return err
+	}
+	return fmt.Errorf("%s has the wrong content, and the original %w", path, fs.ErrNotExist)
 }

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -9,7 +11,9 @@ import (
 	"time"
 
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/disktest"
 )
 
@@ -70,6 +74,8 @@ func TestMonitorReportsDeletedFiles(t *testing.T) {
 		{"the newest segment", func(s *monitoredStore) string { return s.segment(2) }, false},
 		{"the oldest segment", func(s *monitoredStore) string { return s.segment(0) }, true},
 		{"the snapshot", func(s *monitoredStore) string { return s.SnapshotPath(1) }, true},
+		{"the format", func(s *monitoredStore) string { return filepath.Join(s.Dir, formatFile) }, false},
+		{"the starts", (*monitoredStore).startsPath, false},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -81,6 +87,54 @@ func TestMonitorReportsDeletedFiles(t *testing.T) {
 				}
 				s.wantReport(!row.repairable)
 			})
+		})
+	}
+}
+
+// The monitor reports the deletion of a file if and only if the next start fails without that file.
+func TestMonitorAgreesWithStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := func() *Store {
+			d, _ := newTestDir(t, t.TempDir())
+			must(t, second(d.NextIncarnation(0)))
+			must(t, d.RecordPeers([]membership.ClusterEntry{{ID: 1, URL: testURL(1)}}))
+			synctest.Wait() // for the allocation of the next segment
+			return d
+		}
+		files, err := os.ReadDir(start().Dir)
+		must(t, err)
+		for _, file := range files {
+			d := start()
+			must(t, os.RemoveAll(filepath.Join(d.Dir, file.Name())))
+			report := d.checkFiles(1)
+			_ = d.Close() // it fails if the log was deleted
+
+			next, err := Open(d.Dir, 1, quietLog)
+			if err == nil {
+				err = errors.Join(second(next.Load()), next.Close())
+			}
+			if errors.Is(report, fs.ErrNotExist) != (err != nil) {
+				t.Errorf("without %s, the monitor reports %v, but the start returns %v; want both or neither to fail",
+					file.Name(), report, err)
+			}
+		}
+	})
+}
+
+// Only the original content of a small file ends the report.
+func TestMonitorAfterSmallFileIsPutBack(t *testing.T) {
+	for name, outdated := range map[string]any{formatFile: format - 1, "starts": []handshake.Position{{Writes: 1}}} {
+		synctest.Test(t, func(t *testing.T) {
+			s := monitor(t)
+			path := filepath.Join(s.Dir, name)
+			original, err := os.ReadFile(path)
+			must(t, err)
+			must(t, os.WriteFile(path, nil, 0o600))
+			s.wantReport(true)
+			must(t, writeJSON(path, outdated))
+			s.wantReport(true)
+			must(t, os.WriteFile(path, original, 0o600))
+			s.wantReport(false)
 		})
 	}
 }
@@ -112,15 +166,25 @@ func TestMonitorIgnoresOwnDeletions(t *testing.T) {
 				must(t, s.Install(h.Raft().Metadata, hardState(1, 0, h.Index), nil))
 			}
 			s.mustPurge(t, h.Index)
-			time.Sleep(3 * time.Second) // a check sees the previous index
-			synctest.Wait()
-			if got := logging.Failures(s.log); len(got) > 0 {
-				t.Errorf("while the snapshot is being replaced, the failing tasks are %q, want none", got)
-			}
+			s.wantReport(false) // with frequent snapshots, every check may get an outdated index
 			s.snapshotIndex.Store(h.Index)
 			s.wantReport(false)
 		})
 	}
+}
+
+// The monitor forgets the segments that a start no longer needs.
+func TestMonitorForgetsOldSegments(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := monitor(t)
+		s.snapshotIndex.Store(s.writeNext().Index)
+		s.wantReport(false)
+		s.segmentsMu.Lock()
+		defer s.segmentsMu.Unlock()
+		if n := len(s.seenSegments); n > 2 {
+			t.Errorf("the monitor remembers %d segments, want at most 2", n)
+		}
+	})
 }
 
 func TestMonitorIgnoresJoiningMember(t *testing.T) {
@@ -135,7 +199,7 @@ func TestMonitorIgnoresJoiningMember(t *testing.T) {
 
 // A directory that cannot be read neither triggers the report nor clears it. Even root cannot read a symlink loop.
 func TestMonitorIgnoresUnreadableDirectory(t *testing.T) {
-	for _, name := range []string{"wal", "snap"} {
+	for _, name := range []string{"wal", "snap", "starts"} {
 		for _, deleted := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
 				s := monitor(t)

@@ -349,7 +349,7 @@ func TestDamageIsDetected(t *testing.T) {
 			}
 		case refusal == nil:
 			c.harmless++
-		case x.name == formatFile && x.do == nil && errors.Is(refusal, ErrRefused): // it looks like format 0
+		case x.name == formatFile && x.do == nil && errors.Is(refusal, ErrRefused): // the operator must restore it
 			c.noticed++
 		case !errors.Is(refusal, ErrDamaged):
 			t.Errorf("%s of %s at %d: the error does not wrap ErrDamaged: %v", x.kind, x.name, x.at, refusal)

@@ -1,0 +1,96 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+)
+
+// A process that uses a data directory holds two locks, and takes them in this order:
+//
+//  1. The lock on the directory itself, which lasts even if someone deletes the files in it. Network file systems
+//     enforce this lock only among the processes of one machine, if at all.
+//  2. The lock on the file LOCK, which also keeps out other machines. This lock protects nothing once the file has
+//     been deleted, because the next process creates a new file.
+
+const lockFile = "LOCK"
+
+// lockForWriting takes both locks exclusively. It creates LOCK only if the directory is new or has the right format.
+func (s *Store) lockForWriting() error {
+	if _, err := s.awaitLock(s.Dir, tryLockDirExclusive); err != nil {
+		return err
+	}
+	if _, err := checkFormat(s.Dir); err != nil {
+		return err
+	}
+	lock, err := s.awaitLock(filepath.Join(s.Dir, lockFile), tryLockExclusive)
+	if err != nil {
+		return err
+	}
+	if err := recordHolder(lock); err != nil {
+		return dataDirError(s.Dir, err)
+	}
+	return nil
+}
+
+// lockForReading takes both locks in shared mode. It needs only read permission, and does not create a missing LOCK.
+func (s *Store) lockForReading() error {
+	if _, err := s.awaitLock(s.Dir, tryLockDirShared); err != nil {
+		return err
+	}
+	_, err := s.awaitLock(filepath.Join(s.Dir, lockFile), tryLockShared)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+func tryLockExclusive(path string) (*fileutil.LockedFile, error) {
+	return fileutil.TryLockFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+}
+
+// awaitLock locks path with tryLock until Close is called. It waits briefly if another process holds the lock.
+func (s *Store) awaitLock(path string, tryLock func(string) (*fileutil.LockedFile, error)) (*os.File, error) {
+	deadline := time.Now().Add(3 * time.Second)
+	for {
+		lock, err := tryLock(path)
+		if err == nil {
+			s.locks = append(s.locks, lock.File)
+			return lock.File, nil
+		}
+		if !errors.Is(err, fileutil.ErrLocked) {
+			return nil, dataDirError(s.Dir, err)
+		}
+		if time.Now().After(deadline) {
+			holder, _ := os.ReadFile(filepath.Join(s.Dir, lockFile)) // only for the error text
+			return nil, fmt.Errorf("%w: %s is in use by %s; stop that process, or check --id and --data-dir",
+				ErrRefused, s.Dir, cmp.Or(strings.TrimSpace(string(holder)), "another process"))
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+// recordHolder describes this process in the lock file, for the error of a process that cannot get the lock.
+func recordHolder(lock *os.File) error {
+	if err := lock.Truncate(0); err != nil {
+		return err
+	}
+	holder := fmt.Sprintf("process %d\n", os.Getpid())
+	_, err := lock.WriteAt([]byte(holder), 0)
+	return err
+}
+
+// unlock releases all locks.
+func (s *Store) unlock() (err error) {
+	for _, lock := range s.locks {
+		err = errors.Join(err, lock.Close())
+	}
+	return err
+}
