@@ -70,6 +70,14 @@ type Reader struct {
 	json    kvjson.Reader // reused for each line
 	number  int64         // see LineNumber
 	totals  api.Trailer   // see Totals
+	joined  bool          // the current line is the first one, and seems to contain several objects
+}
+
+// ErrJoinedLines is the error for input whose line breaks have been removed.
+var ErrJoinedLines = &errs.Error{
+	Err:    errs.BadRequest,
+	Detail: "line 1: the line breaks between the entries are missing",
+	Hint:   "send the file with curl --data-binary, because -d removes the line breaks",
 }
 
 // NewReader returns a Reader for the lines in src.
@@ -117,6 +125,9 @@ func (r *Reader) Each(visit func(Line) error) error {
 func (r *Reader) Next() (Line, error) {
 	for {
 		l, err := r.parseNext()
+		if err != nil && r.joined {
+			return l, ErrJoinedLines
+		}
 		if err != nil {
 			return l, err
 		}
@@ -177,6 +188,7 @@ func (r *Reader) parseNext() (Line, error) {
 func (r *Reader) nextText() ([]byte, error) {
 	for {
 		text, err := r.lines.next()
+		r.joined = r.number == 0 && bytes.Contains(text, []byte(`}{"`))
 		if err == io.EOF {
 			return nil, err
 		}

@@ -347,6 +347,8 @@ func (im *importer) stopped(line int64, err error) error {
 		failure.Hint = "restore the backup without its tokens, or on a member with more memory"
 	} else if errors.Is(err, errs.Unprotected) {
 		failure.Hint = problem.Hint
+	} else if errors.Is(err, backupfile.ErrJoinedLines) {
+		failure.Hint = backupfile.ErrJoinedLines.Hint
 	} else if im.restore {
 		failure.Hint = restoreHint(&problem)
 	} else if !errors.Is(err, errs.Incomplete) {
