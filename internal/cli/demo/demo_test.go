@@ -1,8 +1,10 @@
 package demo
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -98,6 +100,42 @@ func TestCodeWorksOnce(t *testing.T) {
 	} {
 		if got := s.allows(x.given, x.login); got != x.ok {
 			t.Errorf("%d: %q was allowed: %v, want %v", i, x.given, got, x.ok)
+		}
+	}
+}
+
+// The console's address serves only the page itself. Every other request gets the response of a member.
+func TestServerForwardsOtherRequests(t *testing.T) {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusTeapot)
+	}))
+	defer member.Close()
+	s := newServer(nil)
+	s.proxy.Transport = &http.Transport{
+		DialContext: func(_ context.Context, network, _ string) (net.Conn, error) {
+			return net.Dial(network, member.Listener.Addr().String())
+		},
+	}
+
+	for request, want := range map[string]int{
+		"GET /":            http.StatusOK,
+		"HEAD /":           http.StatusOK,
+		"GET /ui/demo.js":  http.StatusOK,
+		"GET /demo/state":  http.StatusForbidden,
+		"GET /v1/status":   http.StatusTeapot,
+		"GET /my-key":      http.StatusTeapot,
+		"GET /readyz":      http.StatusTeapot,
+		"PUT /my-key":      http.StatusTeapot,
+		"PUT /":            http.StatusTeapot,
+		"PUT /ui/demo.js":  http.StatusTeapot,
+		"DELETE /3":        http.StatusTeapot,
+		"PUT /demo/my-key": http.StatusNotFound,
+	} {
+		method, path, _ := strings.Cut(request, " ")
+		response := httptest.NewRecorder()
+		s.ServeHTTP(response, httptest.NewRequest(method, path, nil))
+		if response.Code != want {
+			t.Errorf("%s returns %d, want %d", request, response.Code, want)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // server serves the web console, to which it adds the counter, and buttons that stop and start members. It forwards
-// requests of the API to a running member, so that the page works while others are stopped.
+// all other requests to a running member, so that the page works while others are stopped.
 //
 // The members do not know that they are in a demo. Only the supervisor can stop them, and only on requests that have
 // the token. Other users and pages of other origins do not know it: it is in the console's address, after the #, which
@@ -78,13 +78,14 @@ func (s *server) serve(l net.Listener) error {
 }
 
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch path := r.URL.Path; {
 	case strings.HasPrefix(path, "/demo/"):
 		s.control(w, r)
-	case strings.HasPrefix(path, "/v1/"), path == "/metrics":
-		s.proxy.ServeHTTP(w, r)
-	default:
+	case isRead && (path == "/" || strings.HasPrefix(path, "/ui/")):
 		s.page.ServeHTTP(w, r)
+	default:
+		s.proxy.ServeHTTP(w, r)
 	}
 }
 
