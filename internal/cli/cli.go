@@ -147,6 +147,9 @@ func flagError(c *cobra.Command, err error) error {
 	if c.Name() == "undo" && unknown.GetSpecifiedName() == "deleted" { // the closest flag, --delete, deletes keys
 		return &exitError{2, "unknown flag --deleted; to revert only the deletes of a --change, use --only-deletes"}
 	}
+	if unknown.GetSpecifiedName() == "port" && c.Flags().Lookup("endpoints") != nil { // the server has this flag
+		return &exitError{2, "unknown flag --port; to choose a member, use --endpoints HOST:PORT"}
+	}
 	if strings.HasSuffix(text.Error(), "?") {
 		return fmt.Errorf("%w If it is an argument, put -- before it", text)
 	}
