@@ -14,6 +14,10 @@ GO_IMAGE   ?= $(shell sed -n 's/^ARG GO_IMAGE=//p' deploy/Dockerfile)
 ETCD_IMAGE ?= $(shell sed -n 's/^FROM //p' docs/docker.md)
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
+# The name and the address of the packages' maintainer, as in: Jane Doe <jane@example.org>
+MAINTAINER ?=
+export MAINTAINER
+
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
 .PHONY: prepare-release release release-data generate pictures module-path compare clients helm docker
 

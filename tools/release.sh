@@ -17,6 +17,7 @@ build() (
 	goreleaser release --snapshot --timeout 2h "$@"
 )
 
+[ -n "${MAINTAINER-}" ] || fail "the packages need a maintainer; set MAINTAINER in the Makefile to NAME <ADDRESS>"
 command -v goreleaser >/dev/null || fail "goreleaser is not installed; see CONTRIBUTING.md"
 [ -z "$(git status --porcelain)" ] || fail "there are uncommitted changes; commit or stash them"
 
@@ -30,8 +31,6 @@ fi
 rm -rf dist
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-MAINTAINER=$(git log -1 --format='%an <%ae>')
-export MAINTAINER
 build "$work/first" --skip="$skip"
 build "$work/second" --skip=sign
 built=$work/first/dist
