@@ -27,7 +27,7 @@ func (r *replayingTokens) AwaitReplay(context.Context) error {
 
 // openCaller returns a client without credentials on a member that has a secret and --insecure.
 func openCaller(tokens Tokens) *Caller {
-	rootTokens := func() []string { return []string{"ptn_root_s"} }
+	rootTokens := func() []string { return []string{rootToken} }
 	return &Caller{Access: &Access{Tokens: tokens, Log: zap.NewNop(), Root: rootTokens, Open: true}}
 }
 

@@ -10,6 +10,8 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -34,6 +36,10 @@ func (stateTokens) AwaitReplay(context.Context) error { return nil }
 func (stateTokens) Replaying() bool                   { return false }
 
 func (stateTokens) TokensVersion() replica.TokensVersion { return replica.TokensVersion{} }
+
+func (s stateTokens) apply(commands ...kv.Command) {
+	s.Apply(s.Applied()+1, &kv.Batch{Commands: commands}, nil)
+}
 
 func loadUsers(t *testing.T, users ...kv.Token) *Access {
 	l := kv.NewLoader(0)
@@ -185,14 +191,17 @@ func TestGuessesTakeTime(t *testing.T) {
 // One derivation serves all addresses. The token remains valid until the user gets a different password.
 func TestPasswordIsRememberedUntilItChanges(t *testing.T) {
 	a, want := withApp(t)
-	setPassword := func(password string) {
+	setPassword := func(password string) (bcryptHash string) {
 		change := &kv.AuthChange{Op: kv.SetPassword, User: "app"}
 		if err := (&Caller{Access: a}).HashPassword(t.Context(), change, password); err != nil {
 			t.Fatal(err)
 		}
 		a.Tokens.(stateTokens).Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpAuth, Auth: change}}}, nil)
+		return change.Bcrypt
 	}
-	setPassword("right")
+	if hash := setPassword("right"); hash != "bcrypt" {
+		t.Errorf("the same password changed the hash for etcd to %q, want it unchanged", hash)
+	}
 	for _, addr := range []string{"10.0.0.1:1", "10.0.0.2:1"} {
 		if token, err := login(t.Context(), a, addr, "app", "right"); token != want || err != nil {
 			t.Errorf("from %s: %q, %v", addr, token, err)
@@ -200,12 +209,103 @@ func TestPasswordIsRememberedUntilItChanges(t *testing.T) {
 		stretch = func(password, salt string) []byte { return cheapStretch(password, salt+"for another token") }
 	}
 
-	setPassword("new")
+	if hash := setPassword("new"); bcrypt.CompareHashAndPassword([]byte(hash), []byte("new")) != nil {
+		t.Errorf("the hash for etcd is %q, want one of the new password", hash)
+	}
 	if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "right"); err != ErrWrongPassword {
 		t.Errorf("the old password: %v", err)
 	}
 	if token, err := login(t.Context(), a, "10.0.0.1:1", "app", "new"); token == want || err != nil {
 		t.Errorf("the new password: %q, %v", token, err)
+	}
+}
+
+// A login that is waiting for its turn when the password changes is checked against the new password.
+func TestPasswordChangesDuringLogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := withApp(t)
+		release := occupyCPU(t)
+		result := make(chan error)
+		go func() {
+			_, err := login(t.Context(), a, "10.0.0.1:1", "app", "right")
+			result <- err
+		}()
+		synctest.Wait()
+		change := &kv.AuthChange{Op: kv.SetPassword, User: "app", Salt: "new", Hash: [32]byte{1}}
+		a.Tokens.(stateTokens).apply(kv.Command{Op: kv.OpAuth, Auth: change})
+		release()
+		if err := <-result; err != ErrWrongPassword {
+			t.Errorf("the login with the old password returned %v, want %v", err, ErrWrongPassword)
+		}
+	})
+}
+
+// A login needs the user's current password or the user's own token. Only a token is accepted without a majority.
+func TestLogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		withApp(t)
+		password := strings.Repeat("p", maxPassword)
+		token, hash := derive("app", password, "salt")
+		etcdHash, err := bcrypt.GenerateFromPassword([]byte("other"), bcrypt.MinCost)
+		if err != nil {
+			t.Fatal(err)
+		}
+		user := &kv.AuthChange{Op: kv.AddUser, User: "app", Salt: "salt", Hash: hash, Bcrypt: string(etcdHash)}
+		addUser := kv.Command{Op: kv.OpAuth, Auth: user}
+		a, _ := withSecret(addUser)
+		isolated, tokens := withSecret(addUser)
+		tokens.err = errs.ReadTimeout
+		lagging, tokens := withSecret()
+		tokens.missing = []kv.Command{addUser}
+		open, _ := withSecret(addUser)
+		open.Root = nil
+
+		for _, row := range []struct {
+			name           string
+			access         *Access
+			user, password string
+			err            error
+		}{
+			{"password that matches only etcd's hash", a, "app", "other", ErrWrongPassword},
+			{"password", a, "app", password, nil},
+			{"password with bytes that etcd ignored", a, "app", password + "x", nil},
+			{"token of another user", a, "admin", token, ErrWrongPassword},
+			{"password without a majority", isolated, "app", password, errs.ReadTimeout},
+			{"token without a majority", isolated, "app", token, nil},
+			{"new token", lagging, "app", token, nil},
+			{"cluster that requires no tokens", open, Anonymous, "anything", ErrNoLogin},
+		} {
+			want := token
+			if row.err != nil {
+				want = ""
+			}
+			got, err := login(t.Context(), row.access, "10.0.0.1:1", row.user, row.password)
+			if got != want || !errors.Is(err, row.err) {
+				t.Errorf("%s: Login returned %q and %v, want %q and %v", row.name, got, err, want, row.err)
+			}
+		}
+	})
+}
+
+// A new password must not be longer than the part that logins check.
+func TestLongPasswordIsRejected(t *testing.T) {
+	a, _ := withApp(t)
+	err := (&Caller{Access: a}).HashPassword(t.Context(), &kv.AuthChange{}, strings.Repeat("p", maxPassword+1))
+	if !errors.Is(err, errs.BadRequest) {
+		t.Errorf("HashPassword returned %v, want %v", err, errs.BadRequest)
+	}
+}
+
+// The member can remember a login for each user, but the logins of deleted users do not accumulate.
+func TestKnownLoginsAreLimited(t *testing.T) {
+	var l logins
+	most := 0
+	for i := range 2 * maxKnownLogins {
+		l.remember(strconv.Itoa(i), knownLogin{})
+		most = max(most, len(l.mu.known))
+	}
+	if most != maxKnownLogins+1 {
+		t.Errorf("the member remembered up to %d logins, want %d", most, maxKnownLogins+1)
 	}
 }
 
@@ -258,7 +358,7 @@ func TestClientCertAuth(t *testing.T) {
 		{"etcd", "app", "pontoon://here/token/root", "app"},
 		{"cn", "app", "spiffe://example.com/app", "app"},
 	} {
-		a := loadUsers(t, kv.Token{Name: "app"})
+		a := loadUsers(t, kv.Token{Name: "app"}, kv.Token{Name: "/member/1"}) // a member's URI names no token
 		core, logs := observer.New(zap.WarnLevel)
 		a.CertAuth, a.Cluster, a.Log, a.Trusts = c.flag, "here", zap.New(core), func(*tls.ConnectionState) bool { return true }
 		if c.flag == "etcd" {
