@@ -3,15 +3,18 @@ package access
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
+	"reflect"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // A token without any rights can add only a limited number of short lines to the audit log. Each line states how many
@@ -97,25 +100,122 @@ func TestRejectionsPerPeriod(t *testing.T) {
 	}
 }
 
-// If only clients on this machine can connect, the names of other machines in the local network are rejected: each of
-// them could claim such a name.
-func TestLocalHosts(t *testing.T) {
-	for host, local := range map[string]bool{
-		"127.0.0.1:9121": true, "localhost:9121": true, "a.localhost": true, "kv.example.com": true,
-		"evil": false, "evil.local": false, "evil.internal": false, "evil.svc": false,
+// A request with an unknown outcome gets a line even if its token has used up its lines, unless the request cannot have
+// changed anything.
+func TestAuditRecordsUnknownOutcomes(t *testing.T) {
+	writer := kv.Rights{Grants: []kv.Grant{{Write: true}}}
+	put := &kv.Command{Op: kv.OpPut, Key: "a"}
+	for _, row := range []struct {
+		name    string
+		rights  kv.Rights
+		command *kv.Command
+		err     error
+		want    bool
+	}{
+		{"write", writer, put, errs.CommitTimeout, true},
+		{"rejected write", writer, put, errs.Forbidden, false},
+		{"write without the right", kv.Rights{Cluster: true}, put, errs.CommitTimeout, false},
+		{"token", kv.Rights{Tokens: true}, &kv.Command{Op: kv.OpDeleteToken, Key: "t"}, errs.CommitTimeout, true},
+		{"renewal", writer, &kv.Command{Op: kv.OpKeepAlive, Lease: 7}, errs.CommitTimeout, false},
+		{"new TTL", writer, &kv.Command{Op: kv.OpKeepAlive, Lease: 7, TTL: time.Hour}, errs.CommitTimeout, true},
+		{"transfer", kv.Rights{Cluster: true}, nil, errs.TransferTimeout, true},
+		{"transfer without the right", writer, nil, errs.TransferTimeout, false},
 	} {
-		for _, a := range []*Access{{Hosts: []string{"kv.example.com"}}, {Hosts: []string{"kv.example.com"}, Local: true}} {
-			if err := a.CheckHost(host); errors.Is(err, errs.HostNotAllowed) != (a.Local && !local) {
-				t.Errorf("%s, local=%v: %v", host, a.Local, err)
-			}
+		var log bytes.Buffer
+		c := &Caller{Access: &Access{Audit: &log, Log: zap.NewNop()}, Token: &kv.Token{Name: "app", Rights: row.rights}}
+		for range maxAuditRejected {
+			c.Audit("OPTIONS /", "", nil, &kv.Result{}, nil)
+		}
+		log.Reset()
+		c.Audit("POST /", "", row.command, &kv.Result{}, row.err)
+		if got := log.Len() > 0; got != row.want {
+			t.Errorf("%s: the request has a line: %t, want %t", row.name, got, row.want)
 		}
 	}
 }
 
-func TestHostNameOfMac(t *testing.T) {
-	for host, want := range map[string]bool{"macbook.local": true, "macbook": true, "other.local": false} {
-		if got := sameMachine(host, "MacBook.local"); got != want {
-			t.Errorf("%s counts as MacBook.local: %t, want %t", host, got, want)
+// A line says who tried to change what, and with which outcome.
+func TestAuditLine(t *testing.T) {
+	writes := &kv.Txn{Then: []kv.TxnOp{
+		{Op: kv.OpPut, Key: "a/b\n", Value: []byte("secret")},
+		{Op: kv.OpDeleteRange, Span: record.Span{Start: "c", End: "d"}},
+	}}
+	for _, row := range []struct {
+		command kv.Command
+		err     error
+		want    auditLine
+	}{
+		{createApp(kv.Rights{}), errs.Forbidden, auditLine{Target: "app", Outcome: "forbidden"}},
+		{
+			kv.Command{Op: kv.OpTxn, Txn: writes},
+			nil,
+			auditLine{Target: "path", Keys: []string{"a/b%0A"}, Ranges: [][2]string{{"c", "d"}}, Outcome: "ok"},
+		},
+	} {
+		var log bytes.Buffer
+		c := &Caller{Access: &Access{Audit: &log, Log: zap.NewNop()}, Token: root}
+		c.Addr = "10.0.0.1:1"
+		c.Audit("POST /", "path", &row.command, &kv.Result{}, row.err)
+		var got auditLine
+		if err := json.Unmarshal(log.Bytes(), &got); err != nil {
+			t.Fatal(err)
 		}
+		want := row.want
+		want.Time = got.Time
+		want.Token = "root"
+		want.From = c.Addr
+		want.Call = "POST /"
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("the line is %+v, want %+v", got, want)
+		}
+	}
+}
+
+// Reads and unidentified clients have no lines, and neither has a member without an audit log.
+func TestAuditSkipsRequests(t *testing.T) {
+	var log bytes.Buffer
+	a := &Access{Audit: &log, Log: zap.NewNop()}
+	put := &kv.Command{Op: kv.OpPut, Key: "a"}
+	get := &kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{{Op: kv.OpGet}}}}
+	(&Caller{Access: a, Token: root}).Audit("read", "", get, &kv.Result{}, nil)
+	(&Caller{Access: a}).Audit("unidentified", "", put, &kv.Result{}, errs.Unauthenticated)
+	a.Audit = nil
+	(&Caller{Access: a, Token: root}).Audit("disabled", "", put, &kv.Result{Changed: true}, nil)
+	if log.Len() > 0 {
+		t.Errorf("the audit log contains %q, want nothing", &log)
+	}
+}
+
+// tornLog writes only the first byte of a line while the disk is full.
+type tornLog struct {
+	bytes.Buffer
+	full bool
+}
+
+func (l *tornLog) Write(line []byte) (int, error) {
+	if l.full {
+		l.Buffer.Write(line[:1])
+		return 1, syscall.ENOSPC
+	}
+	return l.Buffer.Write(line)
+}
+
+// A line that could not be written is counted and reported, and its remains do not damage the next line.
+func TestAuditRecoversFromFailedWrite(t *testing.T) {
+	log := &tornLog{full: true}
+	a := &Access{Audit: log, Log: logging.TrackFailures(zap.NewNop())}
+	a.writeAudit(&auditLine{})
+	if failures := logging.Failures(a.Log); len(failures) != 1 {
+		t.Errorf("the member reports the failures %q, want that of the audit log", failures)
+	}
+	log.full = false
+	a.writeAudit(&auditLine{})
+	a.writeAudit(&auditLine{})
+	lines := bytes.Split(bytes.TrimSpace(log.Bytes()), []byte("\n"))
+	if len(lines) != 3 || !json.Valid(lines[1]) || !json.Valid(lines[2]) {
+		t.Errorf("the audit log has the lines %q, want a partial one and two complete ones", lines)
+	}
+	if dropped := a.AuditDropped.Load(); dropped != 1 {
+		t.Errorf("%d lines count as dropped, want 1", dropped)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 )
 
+// After a rotation, lines go to the file that the path names. The old file is closed, so that its space can be freed.
 func TestAuditFileFollowsItsPath(t *testing.T) {
 	rename := func(path string) error { return os.Rename(path, path+".1") }
 	for name, rotate := range map[string]func(path string) error{
@@ -18,7 +19,11 @@ func TestAuditFileFollowsItsPath(t *testing.T) {
 		"truncated":           func(path string) error { return os.Truncate(path, 0) },
 	} {
 		path := filepath.Join(t.TempDir(), "audit.log")
-		f, err := OpenAuditFile(path, func(f *os.File) io.Writer { return f })
+		var used []*os.File
+		f, err := OpenAuditFile(path, func(f *os.File) io.Writer {
+			used = append(used, f)
+			return f
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -30,6 +35,9 @@ func TestAuditFileFollowsItsPath(t *testing.T) {
 		}
 		if got, err := os.ReadFile(path); err != nil || string(got) != "after\n" {
 			t.Errorf("%s: the file contains %q (%v), want the line that was written after the rotation", name, got, err)
+		}
+		if err := used[0].Close(); !errors.Is(err, os.ErrClosed) {
+			t.Errorf("%s: closing the first file again returned %v, want %v", name, err, os.ErrClosed)
 		}
 	}
 }
