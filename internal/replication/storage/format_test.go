@@ -17,6 +17,8 @@ func TestOtherFormatIsRefused(t *testing.T) {
 	for name, x := range map[string]struct{ file, content, want string }{
 		"only a log": {"wal/0.wal", "x", "format is missing"},
 		"a lost log": {"synced", "x", "format is missing"},
+		"etcd's log": {"member/wal/0.wal", "x", "etcd's member directory"},
+		"etcd's db":  {"member/snap/db", "x", "etcd's member directory"},
 		"older":      {formatFile, addChecksum(strconv.Itoa(format - 1)), "the version that wrote it"},
 		"newer":      {formatFile, addChecksum(strconv.Itoa(format + 1)), "the version that wrote it"},
 	} {

@@ -106,6 +106,14 @@ func TestUnreadableSnapshotAndOlderDamage(t *testing.T) {
 	}
 }
 
+// A start does not skip the oldest snapshot because its log cannot be read: the newer one may contain wrong data.
+func TestUnreadableLogOfOlderSnapshot(t *testing.T) {
+	disktest.SmallSegments(t, 4096)
+	d := openTestDir(t, writeLog(t, 50, 45).dir)
+	failReads(t, disktest.Segments(t, d.Dir)[0])
+	wantUnreadable(t, "Load", second(d.Load()))
+}
+
 // A member that cannot check for the file "retired" does not conclude that it has retired.
 func TestUnknownRetirement(t *testing.T) {
 	d := openTestDir(t, writeLog(t, 3).dir)
@@ -129,9 +137,10 @@ func TestInstallWithUnreadableOldLog(t *testing.T) {
 
 // Open does not guess whether a directory has data. A symlink loop makes calls fail, even for root.
 func TestOpenWithUnknownContent(t *testing.T) {
-	for _, name := range []string{"wal", "member"} {
+	for _, name := range []string{"wal", "snap", "member"} {
 		dir := t.TempDir()
 		must(t, openTestDir(t, dir).Close())
+		must(t, os.RemoveAll(filepath.Join(dir, name)))
 		must(t, os.Symlink(name, filepath.Join(dir, name)))
 		d, err := Open(dir, 1, zap.NewNop())
 		if err == nil {
@@ -149,5 +158,17 @@ func TestExistsDoesNotLookAgain(t *testing.T) {
 	must(t, os.Symlink("wal", d.LogDir()))
 	if d.Exists() {
 		t.Error("after an error, an empty directory has data, want none")
+	}
+}
+
+// A directory that cannot be created is reported, even if none of its parents can be examined.
+func TestMakeDirWithoutAccess(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	must(t, os.Chmod(dir, 0))
+	err := withoutPrivileges(func() error { return makeDir("data") })
+	must(t, os.Chmod(dir, 0o700))
+	if !errors.Is(err, os.ErrPermission) {
+		t.Errorf("makeDir returned %v, want a permission error", err)
 	}
 }
