@@ -152,9 +152,14 @@ func TestForceNewClusterDuringRemoval(t *testing.T) {
 	defer d.mustClose(t)
 	r := d.mustLoad(t)
 	r.add(raftpb.EntryConfChangeV2, data)
+	other := changeEntry(t, r.Last()+1, 5, membership.OpRemove, membership.Member{ID: 3})
+	r.Entries = append(r.Entries, other)
 	next, err := r.forcedCluster()
 	must(t, err)
 	checkForced(t, next, old, 20)
+	if got := next.Entries[len(r.Entries)-1]; !proto.Equal(got, other) {
+		t.Errorf("the uncommitted removal of another member became %v, want it unchanged", got)
+	}
 
 	r.Hard.Commit = new(r.Last())
 	if _, err := r.forcedCluster(); err == nil {

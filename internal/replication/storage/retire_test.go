@@ -89,6 +89,16 @@ func TestSucceed(t *testing.T) {
 	}
 }
 
+// After a crash, a start finishes moving the old files. Its new, empty "snap" does not replace the moved one.
+func TestMoveOldFilesInterrupted(t *testing.T) {
+	d := &Store{Dir: writeRetired(t)}
+	must(t, makeDir(d.oldDir()+".tmp"))
+	must(t, move("snap", d.Dir, d.oldDir()+".tmp"))
+	if old, err := openTestDir(t, d.Dir).Salvage(); err != nil || old.Last() != 20 {
+		t.Errorf("Salvage returned %+v, %v; want the log up to entry 20", old, err)
+	}
+}
+
 // A new cluster can be forced from a member in any stage of its retirement, also with a crash at any step.
 func TestForceNewClusterAfterDataLoss(t *testing.T) {
 	remove := func(name string) func(*Store) error {

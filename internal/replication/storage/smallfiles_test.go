@@ -76,3 +76,13 @@ func TestInstanceID(t *testing.T) {
 		t.Errorf("%d, although the file was damaged", again)
 	}
 }
+
+// A failed move is reported, because the caller would otherwise delete or replace the only copy.
+func TestMoveFails(t *testing.T) {
+	from, to := t.TempDir(), t.TempDir()
+	createFile(t, from, "wal/0.wal", 1)
+	createFile(t, to, "wal/1.wal", 1)
+	if err := move("wal", from, to); err == nil {
+		t.Error("moving a directory onto another one succeeded, want an error")
+	}
+}
