@@ -1,13 +1,17 @@
 package storage
 
 import (
+	"errors"
 	"os"
+	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/disktest"
 )
 
 // A quota can stop a snapshot although the file system reports enough space. Each attempt writes up to that quota.
@@ -22,8 +26,8 @@ func TestPauseAfterUnexpectedlyFullDisk(t *testing.T) {
 			start := time.Now()
 			for present(tmp) { // a failed attempt deletes it
 				time.Sleep(time.Second)
-				if _, err := s.WriteSnapshot(header, kv.NewState()); !NoRoom(err) {
-					t.Fatalf("WriteSnapshot returned %v, want a full disk", err)
+				if _, err := s.WriteSnapshot(header, kv.NewState()); !NoRoom(err) || !errors.Is(err, ErrDisk) {
+					t.Fatalf("WriteSnapshot returned %v, want ErrDisk for a full disk", err)
 				}
 			}
 			pauses = append(pauses, time.Since(start).Seconds())
@@ -35,6 +39,32 @@ func TestPauseAfterUnexpectedlyFullDisk(t *testing.T) {
 		time.Sleep(maxQuotaPause)
 		if _, err := s.WriteSnapshot(header, kv.NewState()); err != nil {
 			t.Errorf("after the last pause, WriteSnapshot returned %v, want success", err)
+		}
+	})
+}
+
+// The size of a snapshot is only an estimate, so one that seems not to fit is attempted, and again after a pause.
+func TestPauseAfterFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// The kernel resolves s.Dir to /proc, which has no free space. filepath.Join resolves it to dir.
+		dir := t.TempDir()
+		must(t, os.Symlink("/proc/self", filepath.Join(dir, "link")))
+		s := &Store{Dir: dir + "/link/.."}
+		must(t, makeDir(s.SnapshotDir()))
+		header := SnapshotHeader{Index: 5, Term: 1, Members: singleMember()}
+		state := stateAt(4)
+		disktest.Apply(t, state, entry(5, 1))
+
+		must(t, os.Symlink("/dev/full", s.SnapshotPath(5)+".tmp")) // only the first attempt fills the disk
+		start := time.Now()
+		for _, x := range []struct {
+			at   time.Duration
+			want error
+		}{{0, syscall.ENOSPC}, {noRoomPause - time.Second, syscall.ENOSPC}, {noRoomPause, nil}} {
+			time.Sleep(x.at - time.Since(start))
+			if _, err := s.WriteSnapshot(header, state); !errors.Is(err, x.want) {
+				t.Errorf("after %v, WriteSnapshot returned %v, want %v", x.at, err, x.want)
+			}
 		}
 	})
 }

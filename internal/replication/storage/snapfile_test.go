@@ -40,14 +40,15 @@ func TestReceivedSnapshotsAreVerified(t *testing.T) {
 	flipped := slices.Clone(good)
 	flipped[len(flipped)/2] ^= 1
 	fits := func(h SnapshotHeader) error {
-		if h.Index != at {
-			return errors.New("unexpected index")
+		if h.Index != at || h.Term > 2 {
+			return errors.New("unexpected index or term")
 		}
 		return nil
 	}
 	endless := &countingReader{}
 	for name, body := range map[string]io.Reader{
 		"another index":     bytes.NewReader(file(SnapshotHeader{Index: at + 1, Term: 1, Members: table}, at+1)),
+		"no term":           bytes.NewReader(file(SnapshotHeader{Index: at, Members: table}, at)),
 		"an invalid URL":    bytes.NewReader(fileWith(membership.Member{ID: 1, PeerURLs: []string{"x"}})),
 		"a missing URL":     bytes.NewReader(fileWith(membership.Member{ID: 1})),
 		"a flipped bit":     bytes.NewReader(flipped),
@@ -75,15 +76,28 @@ func TestReceivedSnapshotsAreVerified(t *testing.T) {
 	if err := d.ReceiveSnapshot(at, bytes.NewReader(good), fits); !errors.Is(err, errs.MemoryLow) {
 		t.Errorf("a snapshot that does not fit in memory: %v", err)
 	}
+	d.MaxState = 10
+	body := bytes.NewReader(good)
+	if err := d.ReceiveSnapshot(at, body, fits); !errors.Is(err, errs.MemoryLow) || body.Len() == 0 {
+		t.Errorf("far above the limit: %v with %d bytes unread, want MemoryLow before the end", err, body.Len())
+	}
+	d.MaxState = int64(len(good))
+	must(t, d.ReceiveSnapshot(at, bytes.NewReader(good), fits))
 	d.MaxState = 0
 
-	// The file that raft knows is replaced only if it is damaged.
+	// The file that raft knows is replaced only if it is damaged or does not fit.
 	other := file(SnapshotHeader{Index: at, Term: 2, Members: table}, at)
 	for _, b := range [][]byte{good, other} {
 		must(t, d.ReceiveSnapshot(at, bytes.NewReader(b), fits))
 	}
 	if h, err := d.VerifySnapshot(at); err != nil || h.Term != 1 {
 		t.Errorf("an intact file was replaced: %+v %v", h, err)
+	}
+	misplaced := file(SnapshotHeader{Index: at, Term: 3, Members: table}, at)
+	must(t, os.WriteFile(d.SnapshotPath(at), misplaced, 0o600))
+	must(t, d.ReceiveSnapshot(at, bytes.NewReader(good), fits))
+	if h, err := d.VerifySnapshot(at); err != nil || h.Term != 1 {
+		t.Errorf("after a file that does not fit, the snapshot has term %d (%v), want 1", h.Term, err)
 	}
 	must(t, os.WriteFile(d.SnapshotPath(at), []byte("damaged"), 0o600))
 	must(t, d.ReceiveSnapshot(at, bytes.NewReader(good), fits))
@@ -163,6 +177,9 @@ func TestInitialDataIsHandedOver(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
 	data := kv.NewClusterState()
 	must(t, d.Bootstrap(1, singleMember(), data))
+	if !d.Exists() {
+		t.Error("after Bootstrap, Exists returned false, want true")
+	}
 	if loaded := d.mustLoad(t); loaded.State != data || loaded.Snap.Index != 1 {
 		t.Errorf("loaded the data %p at index %d, want %p at index 1", loaded.State, loaded.Snap.Index, data)
 	}
@@ -214,5 +231,42 @@ func TestStrayFileIsNotLog(t *testing.T) {
 	must(t, err)
 	if files.Log != 321 {
 		t.Errorf("the log has %d bytes, want 321, the total size of its segments", files.Log)
+	}
+}
+
+// Raft treats a snapshot with index 0 as no snapshot.
+func TestHeaderNeedsIndex(t *testing.T) {
+	b, err := json.Marshal(SnapshotHeader{Term: 1, Members: singleMember()})
+	must(t, err)
+	if _, err := DecodeHeader(b); err == nil {
+		t.Error("decoding a header without an index succeeded, want an error")
+	}
+}
+
+// A file with a similar name is not a snapshot. It would look like a lost one, and could not be purged.
+func TestStrayFileIsNotSnapshot(t *testing.T) {
+	d := &Store{Dir: t.TempDir()}
+	for _, name := range []string{"0000000000000001", "2.snap.db", "0000000000000003.snap.db"} {
+		createFile(t, d.SnapshotDir(), name, 0)
+	}
+	if got, err := d.Snapshots(); err != nil || !slices.Equal(got, []uint64{3}) {
+		t.Errorf("the snapshots are %v, %v; want only 3", got, err)
+	}
+}
+
+// These sizes decide when a member rejects writes to keep room for its next snapshot. The current snapshot is the
+// oldest complete one.
+func TestFilesMeasuresSnapshotsAndDisk(t *testing.T) {
+	d := &Store{Dir: t.TempDir()}
+	for name, size := range map[string]int{"1.snap.db.tmp": 1, "2.snap.db": 20, "3.snap.db": 300} {
+		createFile(t, d.SnapshotDir(), name, size)
+	}
+	files, err := d.Files()
+	must(t, err)
+	if files.Snapshot != 20 || files.NextSnapshot != 301 {
+		t.Errorf("the snapshot has %d bytes and the next one %d, want 20 and 301", files.Snapshot, files.NextSnapshot)
+	}
+	if files.Free <= 0 || files.Size < files.Free {
+		t.Errorf("%d of %d bytes are free, want a part of the disk", files.Free, files.Size)
 	}
 }

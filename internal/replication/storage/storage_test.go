@@ -522,3 +522,30 @@ func TestPurgeWhileSending(t *testing.T) {
 	must(t, d.Purge(5))
 	must(t, second(kv.VerifySnapshot(f)))
 }
+
+// With a trailing slash, the directory would count as its own parent, and its name would not be synced.
+func TestOpenCleansPath(t *testing.T) {
+	dir := t.TempDir()
+	if got := openTestDir(t, dir+"/").Dir; got != dir {
+		t.Errorf("the directory is %q, want %q", got, dir)
+	}
+}
+
+// Members that start together may create a common parent at the same moment. Like such a directory, a dangling symlink
+// is missing for Stat, but exists for Mkdir.
+func TestMakeDirLosesRace(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	must(t, os.Symlink("missing", dir))
+	must(t, makeDir(dir))
+}
+
+// Close releases the file "synced", and may be called again.
+func TestCloseTwice(t *testing.T) {
+	d, _ := newTestDir(t, t.TempDir())
+	mark := d.markFile
+	d.mustClose(t)
+	d.mustClose(t)
+	if err := mark.Close(); !errors.Is(err, os.ErrClosed) {
+		t.Errorf("closing %s after the store returned %v, want os.ErrClosed", mark.Name(), err)
+	}
+}
