@@ -110,7 +110,6 @@ func (s *Store) readMark() (syncMark, Owner, error) {
 
 // openMark replaces the file with one that contains m, and opens it for setMark.
 func (s *Store) openMark(m syncMark) error {
-	s.mark = m
 	s.writes.Store(m.writes)
 	err := writeFileSync(s.markPath(), string(m.encode(s.meta.Owner)))
 	if err == nil {
@@ -124,7 +123,6 @@ func (s *Store) openMark(m syncMark) error {
 
 // setMark writes m to the file, without syncing it.
 func (s *Store) setMark(m syncMark) error {
-	s.mark = m
 	s.writes.Store(m.writes)
 	_, err := s.markFile.WriteAt(m.encode(s.meta.Owner), 0)
 	return err
