@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/storage"
 )
 
@@ -56,5 +57,26 @@ func TestFollowerReportsLoss(t *testing.T) {
 	n.Publish()
 	if _, ok := errors.AsType[*DataLoss](n.CheckSnapshot(snapshot, storage.SnapshotHeader{})); !ok {
 		t.Error("a snapshot from that leader may replace the entries that it has lost")
+	}
+}
+
+// The only membership change that ends a report is the removal of one of the two members that it names.
+func TestLossOutlastsOtherChanges(t *testing.T) {
+	for name, x := range map[string]struct {
+		change membership.TableChange
+		kept   bool
+	}{
+		"the removal of the leader":     {changeOf(membership.OpRemove, 2), false},
+		"the removal of another member": {changeOf(membership.OpRemove, 3), true},
+		"an update of the leader":       {change(membership.OpUpdate, membership.Member{ID: 2, Level: 1}), true},
+	} {
+		n := newTestNode(t)
+		n.recordLoss(2, 1)
+		cc, err := membership.EncodeChange(x.change)
+		must(t, err)
+		must(t, n.ApplyChange(&raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Data: marshal(t, cc)}).Err)
+		if kept := n.status.Loss != nil; kept != x.kept {
+			t.Errorf("after %s, the loss is still reported: %v, want %v", name, kept, x.kept)
+		}
 	}
 }
