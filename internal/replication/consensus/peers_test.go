@@ -19,7 +19,9 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
 )
 
 // A heartbeat response confirms reads only if it is from a member, and of the current term.
@@ -260,6 +262,74 @@ func TestProbesAreShort(t *testing.T) {
 		n.acknowledge(t, 2, match+uint64(small))
 		if got := copies(); got != 1 {
 			t.Errorf("with %d small entries, the follower got %d copies of the large one, want 1", small, got)
+		}
+	}
+}
+
+// Only probes are shortened. On a follower, raft describes all peers as being probed, but proposals must stay complete.
+func TestLargeProposalIsForwarded(t *testing.T) {
+	n := newFollower(t)
+	n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, maxProbeBytes)}), n.ticks)
+	n.settle(t)
+	if got := len(n.lastSent(raftpb.MsgProp).GetEntries()); got != 1 {
+		t.Errorf("the follower forwarded %d entries, want 1", got)
+	}
+}
+
+// An append is dropped only if it is a probe, and repeats entries that the follower may still be syncing.
+func TestOnlyRepeatedProbesAreDropped(t *testing.T) {
+	for name, x := range map[string]struct {
+		change  func(*testNode, *raftpb.Message)
+		dropped bool
+	}{
+		"the same probe": {func(*testNode, *raftpb.Message) {}, true},
+		"another index":  {func(_ *testNode, m *raftpb.Message) { *m.Index-- }, false},
+		"another term":   {func(_ *testNode, m *raftpb.Message) { *m.Term++ }, false},
+		"no entries":     {func(_ *testNode, m *raftpb.Message) { m.Entries = nil }, false},
+		"a later tick":   {func(n *testNode, _ *raftpb.Message) { n.ticks++ }, false},
+		"not a probe":    {func(n *testNode, m *raftpb.Message) { n.acknowledge(t, m.GetTo(), n.last()) }, false},
+	} {
+		n := newTestNode(t)
+		n.lead(t)
+		probe := n.lastSent(raftpb.MsgApp)
+		n.tracker.repeatsAppend(probe) // sends it in this tick
+		x.change(n, probe)
+		if got := n.tracker.repeatsAppend(probe); got != x.dropped {
+			t.Errorf("%s: the append is dropped: %v, want %v", name, got, x.dropped)
+		}
+	}
+}
+
+// A member can become the leader before its first tick. A follower has then caught up if it has all entries, and
+// replication to it works.
+func TestCaughtUpBeforeFirstTick(t *testing.T) {
+	n := newFollower(t)
+	n.take(t, message(raftpb.MsgTimeoutNow, 2, 1))
+	n.take(t, message(raftpb.MsgVoteResp, 2, 2))
+	n.acknowledge(t, 2, n.last())
+	if !n.tracker.caughtUp(2) {
+		t.Error("a follower with all entries does not count as caught up, want it to")
+	}
+	n.node.ReportUnreachable(2)
+	if n.tracker.caughtUp(2) {
+		t.Error("a follower that is being probed counts as caught up, want it not to")
+	}
+}
+
+// A leader keeps nothing about a member that was removed.
+func TestRemovedMemberIsForgotten(t *testing.T) {
+	n := newLeader(t)
+	n.startChange(t, changeOf(membership.OpRemove, 3))
+	n.answerHeartbeats(t, 3, 2)
+	n.acknowledge(t, 2, n.last())
+	for name, got := range map[string][]uint64{
+		"lastSeen":       slices.Collect(maps.Keys(n.tracker.lastSeen)),
+		"confirmedReads": slices.Collect(maps.Keys(n.tracker.confirmedReads)),
+		"appended":       slices.Collect(maps.Keys(n.tracker.appended)),
+		"reports":        slices.Collect(maps.Keys(n.latency.reports)),
+	} {
+		if !slices.Equal(got, []uint64{2}) {
+			t.Errorf("%s has members %v, want only member 2", name, got)
 		}
 	}
 }

@@ -142,6 +142,45 @@ func TestFormerLeaderReportsStall(t *testing.T) {
 	}
 }
 
+// A former leader that is elected again keeps its report, but gives its followers the full time to acknowledge entries.
+func TestStallOfEarlierTerm(t *testing.T) {
+	n := newLeader(t)
+	n.append(t, 10)
+	n.follow(t, n.stallTicks()+1)
+	n.take(t, message(raftpb.MsgHeartbeat, 2, n.leadership.Term+1))
+	n.lead(t)
+	n.follow(t, n.stallTicks()-1)
+	if s := n.status.Stall; s == nil || !s.Former {
+		t.Errorf("reported %+v, want the stall of the earlier term", s)
+	}
+}
+
+// The connections to a stalled follower are replaced less and less often, so that a slow append eventually arrives.
+func TestReconnectsSlowDown(t *testing.T) {
+	n := newLeader(t)
+	n.append(t, 10)
+	stall := n.stallTicks()
+	n.follow(t, stall, 2)
+	for i, pause := range []int{n.Config.ElectionTicks, stall, 2 * stall, 4 * stall} {
+		n.follow(t, pause-1, 2)
+		early := len(n.replaced)
+		n.follow(t, 1, 2)
+		if got := len(n.replaced); early != i || got != i+1 {
+			t.Fatalf("%d reconnects just before the end of pause %d, and %d after it; want %d and %d",
+				early, i, got, i, i+1)
+		}
+	}
+}
+
+// A follower has not stalled while it is receiving a snapshot, although the log has the entries after that snapshot.
+func TestSnapshotTransferIsNotAStall(t *testing.T) {
+	n, _ := newSnapshotSender(t)
+	n.follow(t, 2*n.stallTicks(), 2)
+	if s := n.status.Stall; s.Problem() != nil || s.Len() != 0 {
+		t.Errorf("reported %+v, want no problem and no stalled members", s)
+	}
+}
+
 // These conditions are not stalls.
 func TestSlowFollowersHaveNotStalled(t *testing.T) {
 	for name, pass := range map[string]func(*testing.T, *testNode){
@@ -192,7 +231,8 @@ func (n *testNode) needSnapshots(t *testing.T) {
 	}
 }
 
-// A follower that answers heartbeats, but repeatedly does not receive a snapshot, has stalled.
+// A follower that answers heartbeats, but repeatedly does not receive a snapshot, has stalled. Its connections are not
+// replaced, because it needs the snapshot first.
 func TestFailedSnapshots(t *testing.T) {
 	n := newLeader(t)
 	n.needSnapshots(t)
@@ -202,6 +242,10 @@ func TestFailedSnapshots(t *testing.T) {
 	n.follow(t, n.stallTicks()+1)
 	if s := n.status.Stall; s == nil || !slices.Equal(s.Members, []uint64{2}) {
 		t.Errorf("reported %+v", s)
+	}
+	n.follow(t, n.Config.ElectionTicks)
+	if len(n.replaced) > 0 {
+		t.Errorf("replaced the connections to %v, want none", n.replaced)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/base/membership"
@@ -117,6 +118,50 @@ func TestTransfereeHasCaughtUp(t *testing.T) {
 		if got := n.TransferTarget(); got != x.want {
 			t.Errorf("after %d more ticks, the target is member %d, want %d", x.ticks, got, x.want)
 		}
+	}
+	if reason, _ := n.reasonToTransfer(transferee{id: 3, diskWorks: true, canLead: true, priority: 99}); reason != "" {
+		t.Errorf("the follower that is behind would take over because %s, want no transfer", reason)
+	}
+}
+
+// Only a leader has a transfer target, which must be a voter that is alive.
+func TestNoTransferTarget(t *testing.T) {
+	if got := newFollower(t).TransferTarget(); got != raft.None {
+		t.Errorf("a follower's target is member %d, want none", got)
+	}
+
+	n := restoreTestNode(t, withMembers(4, 3))
+	n.connected = true
+	n.lead(t)
+	n.replicateTo(t, 2*int(n.electionTimeoutTicks()), 2, 3, 4)
+	n.tracker.forget(2)
+	n.tracker.forget(3)
+	if got := n.TransferTarget(); got != raft.None {
+		t.Errorf("if only a learner is alive, the target is member %d, want none", got)
+	}
+}
+
+// The only member does not try to give up leadership.
+func TestOnlyMemberKeepsLeadership(t *testing.T) {
+	n := newOnlyMember(t)
+	n.diverge()
+	n.wait(t, time.Second)
+	if reason := n.transfer.reason; reason != "" {
+		t.Errorf("the member transfers leadership because %s, want no transfer", reason)
+	}
+}
+
+// If the target lacks entries that it can still get, it campaigns once it has them. The leader's vote then counts.
+func TestTransferWaitsForMissingEntries(t *testing.T) {
+	n := newLeader(t)
+	n.work(t, 2*time.Second, fast) // member 3 is down
+	n.append(t, 10)
+	n.diverge()
+	n.wait(t, n.Config.TickInterval)
+	early := n.campaigns()
+	n.acknowledge(t, 2, n.last())
+	if got := n.campaigns(); len(early) > 0 || !slices.Equal(got, []uint64{2}) {
+		t.Errorf("asked members %v before the acknowledgment, and %v after it; want none, and member 2", early, got)
 	}
 }
 
