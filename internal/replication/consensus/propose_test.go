@@ -392,3 +392,48 @@ func TestProposalsOfMinorityDoNotKeepLeader(t *testing.T) {
 		t.Error("the member still leads after two election timeouts with only one follower, want it to step down")
 	}
 }
+
+// queuePut adds a command of a client to the queue.
+func (n *testNode) queuePut() *proposal.Proposal {
+	p := proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"})
+	n.Proposals.Add(p, n.ticks)
+	return p
+}
+
+// A command that raft drops during a leadership transfer waits without keeping the raft loop busy, and goes to the next
+// leader.
+func TestDroppedCommandWaits(t *testing.T) {
+	n := newLeader(t)
+	n.node.TransferLeader(3)
+	n.queuePut()
+	n.settle(t)
+	if n.Proposals.Waiting() != 1 || n.Busy() {
+		t.Fatalf("during the transfer, %d commands are waiting, and the loop is busy: %v; want 1 and false",
+			n.Proposals.Waiting(), n.Busy())
+	}
+	n.take(t, message(raftpb.MsgHeartbeat, 3, n.leadership.Term+1))
+	if n.lastSent(raftpb.MsgProp).GetTo() != 3 {
+		t.Errorf("after the transfer, the member has forwarded %v, want the command", n.lastSent(raftpb.MsgProp))
+	}
+}
+
+// A command whose client has given up is not proposed.
+func TestAbandonedCommandIsNotProposed(t *testing.T) {
+	n := newFollower(t)
+	n.queuePut().Abandon()
+	n.settle(t)
+	if m := n.lastSent(raftpb.MsgProp); m != nil {
+		t.Errorf("the follower has forwarded %v, want nothing", m)
+	}
+}
+
+// The number of pending proposals is limited, however small they are.
+func TestPendingProposalsAreBounded(t *testing.T) {
+	n := newTestNode(t)
+	for range maxPendingProposals + 1 {
+		n.forward("k")
+	}
+	if got := len(n.proposer.pendingProposals); got != maxPendingProposals {
+		t.Errorf("%d proposals are pending, want %d", got, maxPendingProposals)
+	}
+}

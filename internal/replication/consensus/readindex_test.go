@@ -75,6 +75,9 @@ func TestLateResponseCounts(t *testing.T) {
 	b := q.Join()
 	ctx := q.Next(1, 7)
 	q.Retry(100, false)
+	if got := q.Answer(make([]byte, len(ctx))); got != nil {
+		t.Errorf("a response to another request returns %+v, want nil", got)
+	}
 	if got := q.Answer(ctx); got != b || q.Pending(101) {
 		t.Errorf("the response returns %+v, and a request is pending: %v; want the batch and false", got, q.Pending(101))
 	}

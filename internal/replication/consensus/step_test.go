@@ -453,6 +453,87 @@ func TestMessagesThatNeedState(t *testing.T) {
 	}
 }
 
+// A former leader lacks entries that were committed later, which is no loss of data. It is told the current term, so
+// that it steps down.
+func TestMessagesFromFormerLeader(t *testing.T) {
+	beat := message(raftpb.MsgHeartbeat, 3, 1)
+	beat.Commit = new(uint64(99))
+	for _, m := range []*raftpb.Message{beat, uncommitted(3, 1)} {
+		n := newTestNode(t)
+		n.take(t, appendAfterFirst(entry(2, 2)))
+		n.take(t, m)
+		if n.status.Loss != nil {
+			t.Errorf("after %v, the follower reports %v, want no loss", m.GetType(), n.status.Loss)
+		}
+		if got := n.lastSent(raftpb.MsgAppResp); got.GetTo() != 3 || got.GetTerm() != 2 {
+			t.Errorf("after %v, the last response is %v, want one to member 3 with term 2", m.GetType(), got)
+		}
+	}
+}
+
+// readConfirmation returns a response to a heartbeat that confirms the reads up to the given number.
+func readConfirmation(from, term, read uint64) *raftpb.Message {
+	m := message(raftpb.MsgHeartbeatResp, from, term)
+	m.Context = binary.LittleEndian.AppendUint64(nil, read)
+	return m
+}
+
+// A leader learns nothing from responses of an earlier term or of a sender that is not a member. Nor does a rejection
+// show that its log has lost entries.
+func TestResponsesThatProveNothing(t *testing.T) {
+	oldAck := message(raftpb.MsgAppResp, 2, 1)
+	oldAck.Index = new(uint64(99))
+	rejection := message(raftpb.MsgAppResp, 2, 2)
+	rejection.Index = new(uint64(99))
+	rejection.Reject = new(true)
+	for _, m := range []*raftpb.Message{oldAck, rejection, readConfirmation(2, 1, 1), readConfirmation(77, 2, 0)} {
+		n := newTestNode(t)
+		n.lead(t)
+		n.take(t, m)
+		if n.status.Loss != nil || len(n.latency.reports) > 0 || len(n.tracker.confirmedReads) > 0 {
+			t.Errorf("after %v, the leader has the loss %v, the reports %v and the confirmed reads %v; want none",
+				m, n.status.Loss, n.latency.reports, n.tracker.confirmedReads)
+		}
+	}
+}
+
+// Raft numbers the reads of each term from 1, and panics if a majority confirms one that it has not sent. Numbers that
+// the leader has sent in an earlier term do not make such a confirmation valid.
+func TestReadNumbersStartOver(t *testing.T) {
+	n := newLeader(t)
+	n.Reads.Join()
+	n.settle(t)
+	n.take(t, readConfirmation(2, 2, 1))
+
+	// As a follower, the member confirms a read in the same round in which it starts to campaign.
+	beat := readConfirmation(2, 3, 1)
+	beat.Type = raftpb.MsgHeartbeat.Enum()
+	n.Step(beat)
+	n.take(t, message(raftpb.MsgTimeoutNow, 2, 3))
+	n.lead(t)
+	n.take(t, readConfirmation(2, n.leadership.Term, 1))
+	if got := n.tracker.confirmedReads[2]; got != 0 {
+		t.Errorf("member 2 has confirmed read %d, want none", got)
+	}
+}
+
+// The number of messages that are held back is limited, and raft gets each of them only once.
+func TestHeldMessagesAreSteppedOnce(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	for range maxPendingMessages + 1 {
+		read := message(raftpb.MsgReadIndex, 2, 0)
+		read.Entries = []*raftpb.Entry{{Data: []byte("context")}}
+		n.take(t, read)
+	}
+	n.acknowledge(t, 2, n.last())
+	n.append(t, 10)
+	answers := slices.DeleteFunc(n.sent, func(m *raftpb.Message) bool { return m.GetType() != raftpb.MsgReadIndexResp })
+	if len(answers) != maxPendingMessages {
+		t.Errorf("the leader has answered %d reads, want %d", len(answers), maxPendingMessages)
+	}
+}
+
 // If a member accepts a message with a very high term, there are still enough higher terms for elections. Otherwise the
 // cluster could never recover, because the term is stored on disk and spreads to the other members.
 func TestElectionsAfterTermJump(t *testing.T) {
