@@ -136,9 +136,7 @@ func TestChangeWaitsForLeadersDisk(t *testing.T) {
 func TestSnapshotOvertakesChange(t *testing.T) {
 	n := newTestNode(t)
 	n.hung = true
-	e := entry(2, 2)
-	e.Type, e.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, removalOf3(t))
-	n.take(t, appendAfterFirst(e))
+	n.take(t, appendAfterFirst(removalEntry(t, 2)))
 	m := message(raftpb.MsgSnap, 2, 2)
 	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
 	n.take(t, m)
@@ -323,17 +321,24 @@ func TestSnapshotReplacesWaitingEntries(t *testing.T) {
 	}
 }
 
-// A snapshot of this member's own data is not recorded if a newer one from the leader has replaced the log.
+// A snapshot of this member's own data is not recorded if a newer one from the leader has replaced the log, or
+// replaces it in the same write.
 func TestOutdatedSnapshotIsNotRecorded(t *testing.T) {
-	n := newTestNode(t)
-	m := message(raftpb.MsgSnap, 2, 2)
-	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
-	n.take(t, m)
-	done := false
-	n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, func() { done = true })
-	n.settle(t)
-	if got := n.status.SnapshotIndex; got != 7 || !done {
-		t.Errorf("the newest snapshot is %d; the state machine was notified: %v", got, done)
+	for _, sameWrite := range []bool{false, true} {
+		n := newWritingFollower(t)
+		m := message(raftpb.MsgSnap, 2, 2)
+		m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
+		n.take(t, m)
+		if !sameWrite {
+			n.resumeDisk(t)
+		}
+		done := false
+		n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, func() { done = true })
+		n.resumeDisk(t)
+		if got := n.status.SnapshotIndex; got != 7 || !done {
+			t.Errorf("in the same write: %v; the newest snapshot is %d, and done was called: %v; want 7 and true",
+				sameWrite, got, done)
+		}
 	}
 }
 
@@ -356,5 +361,199 @@ func TestOwnVoteIsNeverDropped(t *testing.T) {
 	n.settle(t)
 	if !n.isLeader() {
 		t.Errorf("with its own vote and another, the member is a %v", n.leadership.State)
+	}
+}
+
+// removalEntry returns entry 2, which removes member 3.
+func removalEntry(t *testing.T, term uint64) *raftpb.Entry {
+	e := entry(2, term)
+	e.Type = raftpb.EntryConfChangeV2.Enum()
+	e.Data = marshal(t, removalOf3(t))
+	return e
+}
+
+// appendOf returns a message from member 2, the leader of term 2, with one entry that follows another of that term.
+func appendOf(index, commit uint64) *raftpb.Message {
+	m := appendAfterFirst(entry(index, 2))
+	m.Index = new(index - 1)
+	m.LogTerm = new(uint64(2))
+	m.Commit = new(commit)
+	return m
+}
+
+// commitOfSecond returns a heartbeat from member 2, the leader of term 2, that commits entry 2.
+func commitOfSecond() *raftpb.Message {
+	m := message(raftpb.MsgHeartbeat, 2, 2)
+	m.Commit = new(uint64(2))
+	return m
+}
+
+// Entries that arrive while the disk is busy are all part of the next write.
+func TestWaitingEntriesAreCombined(t *testing.T) {
+	n := newWritingFollower(t)
+	n.take(t, uncommitted(2, 2))
+	n.take(t, appendOf(3, 1))
+	if w := n.Close(); len(w.Entries) != 2 {
+		t.Errorf("the write has the entries %v, want entries 2 and 3", w.Entries)
+	}
+}
+
+// The commit of a membership change is written, and the change is then applied, even if no entry follows it.
+func TestCommitOfChangeIsWritten(t *testing.T) {
+	n := newTestNode(t)
+	m := appendAfterFirst(removalEntry(t, 2))
+	m.Commit = nil
+	n.take(t, m)
+	n.take(t, commitOfSecond())
+	if n.applied != 2 {
+		t.Errorf("the follower has applied entry %d, want 2", n.applied)
+	}
+}
+
+// The entries after a snapshot are applied once it is installed, and no sooner. Entries that the snapshot has replaced
+// no longer count toward raft's limit for entries that are being applied.
+func TestEntriesWaitForSnapshot(t *testing.T) {
+	for _, replacesChange := range []bool{false, true} {
+		n := newTestNode(t)
+		n.Config.MaxAppendBytes = 1 // one entry exceeds raft's limit
+		node, err := raft.NewRawNode(n.RaftConfig())
+		must(t, err)
+		n.Attach(node)
+		n.hung = true
+		if replacesChange {
+			n.take(t, appendAfterFirst(removalEntry(t, 2)))
+		}
+		m := message(raftpb.MsgSnap, 2, 2)
+		m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
+		n.take(t, m)
+		n.take(t, appendOf(8, 8))
+		before := n.applied
+		n.resumeDisk(t)
+		if before != 0 || n.applied != 8 {
+			t.Errorf("a change is replaced: %v; applied entry %d before the sync and %d after it, want 0 and 8",
+				replacesChange, before, n.applied)
+		}
+	}
+}
+
+// Followers learn of an ordinary commit before it is on the leader's disk.
+func TestCommitDoesNotWaitForLeadersDisk(t *testing.T) {
+	n := newLeader(t)
+	n.append(t, 10)
+	n.follow(t, 2, 2, 3)
+	if got := n.lastSent(raftpb.MsgHeartbeat).GetCommit(); got != n.last() {
+		t.Errorf("the last heartbeat has commit index %d, want %d", got, n.last())
+	}
+}
+
+// newLeaderBehindBarrier returns a leader whose disk hangs before it has written the commit of member 3's removal. Only
+// the given members have acknowledged that entry and the one before it, which has a command of the leader's client.
+func newLeaderBehindBarrier(t *testing.T, acks ...uint64) *testNode {
+	t.Helper()
+	n := newLeader(t)
+	n.queuePut()
+	n.follow(t, 1, acks...)
+	must(t, n.node.ProposeConfChange(removalOf3(t)))
+	n.settle(t)
+	n.hung = true
+	for _, id := range slices.Backward(acks) {
+		n.acknowledge(t, id, n.last())
+	}
+	n.sent = nil
+	return n
+}
+
+// The barrier only lowers the commit index in a message. A follower that lags must not commit entries that it has not
+// acknowledged, because its own may differ.
+func TestBarrierDoesNotRaiseCommit(t *testing.T) {
+	n := newLeaderBehindBarrier(t, 2)
+	n.wait(t, n.Config.TickInterval)
+	m := n.lastSent(raftpb.MsgHeartbeat)
+	if match := n.Peer(3).Match; m.GetTo() != 3 || m.GetCommit() != match {
+		t.Errorf("the last heartbeat is %v, want one to member 3 with commit index %d", m, match)
+	}
+}
+
+// Behind the barrier, a leader does not even append the batches that an earlier leader may have lost.
+func TestBarrierDelaysRepeatedBatches(t *testing.T) {
+	n := newLeaderBehindBarrier(t, 2)
+	before := n.last()
+	n.Proposals.Open()[0].Tried.Term--
+	n.follow(t, 1, 2)
+	if got := n.last() - before; got != 0 {
+		t.Errorf("the leader has appended %d entries, want none", got)
+	}
+}
+
+// A removed member gets no more heartbeats, so the leader tells it of the commit before it applies the removal.
+func TestRemovedMemberLearnsOfCommit(t *testing.T) {
+	n := newLeaderBehindBarrier(t, 2, 3)
+	n.resumeDisk(t)
+	told := func(m *raftpb.Message) bool { return m.GetTo() == 3 && m.GetCommit() == n.last() }
+	if !slices.ContainsFunc(n.sent, told) {
+		t.Errorf("after the sync, the leader has sent %v, want commit index %d for member 3", n.sent, n.last())
+	}
+}
+
+// A vote is not a repetition of the pre-vote, although both have the same recipient, term and tick.
+func TestVoteFollowsPreVote(t *testing.T) {
+	n := newTestNode(t)
+	for _, typ := range []raftpb.MessageType{raftpb.MsgPreVote, raftpb.MsgVote} {
+		m := message(typ, 2, 2)
+		m.Index = new(uint64(1))
+		m.LogTerm = new(uint64(1))
+		n.take(t, m)
+	}
+	if m := n.lastSent(raftpb.MsgVoteResp); m == nil || m.GetReject() {
+		t.Errorf("the member has sent %v, want a vote", n.sent)
+	}
+}
+
+// A snapshot counts once the log on disk has its record. Followers then get it, unless this member's data is wrong.
+func TestRecordSnapshot(t *testing.T) {
+	for diverged, offered := range map[bool]uint64{false: 2, true: 1} {
+		n := newTestNode(t)
+		n.take(t, appendAfterFirst(entry(2, 2)))
+		n.hung = true
+		done := false
+		n.RecordSnapshot(storage.SnapshotHeader{Index: 2, Term: 2, Members: n.table()}, func() { done = true })
+		n.settle(t)
+		if n.write == nil || n.write.Record.GetIndex() != 2 || done {
+			t.Fatalf("the write is %+v, and done was called: %v; want a record of snapshot 2 and false", n.write, done)
+		}
+
+		if diverged {
+			n.diverge()
+		}
+		n.resumeDisk(t)
+		if got := n.status.SnapshotIndex; got != 2 || !done {
+			t.Errorf("the newest snapshot is %d, and done was called: %v; want 2 and true", got, done)
+		}
+		if got := n.offeredSnapshot(); got != offered {
+			t.Errorf("the data is wrong: %v; followers would get snapshot %d, want %d", diverged, got, offered)
+		}
+	}
+}
+
+// A member that stops writes its latest entries and its commit index, unless an earlier write has them.
+func TestLastWrite(t *testing.T) {
+	for name, x := range map[string]struct {
+		received []*raftpb.Message // while the disk hangs
+		writes   bool
+	}{
+		"nothing new":              {nil, false},
+		"a commit index":           {[]*raftpb.Message{commitOfSecond()}, true},
+		"a write in progress":      {[]*raftpb.Message{appendOf(3, 2)}, false},
+		"an entry after the write": {[]*raftpb.Message{appendOf(3, 2), appendOf(4, 2)}, true},
+	} {
+		n := newTestNode(t)
+		n.take(t, uncommitted(2, 2))
+		n.hung = true
+		for _, m := range x.received {
+			n.take(t, m)
+		}
+		if w := n.Close(); (w != nil) != x.writes {
+			t.Errorf("%s: the last write is %+v; want one: %v", name, w, x.writes)
+		}
 	}
 }
