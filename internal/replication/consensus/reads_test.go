@@ -1,12 +1,14 @@
 package consensus
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
@@ -158,5 +160,75 @@ func TestFollowersForwardRenewals(t *testing.T) {
 	}
 	if entries := n.sent[0].Entries; len(entries) != 3 || entries[2].GetIndex() != 60 {
 		t.Errorf("the read request has the entries %v, want three, the last for lease 60", entries)
+	}
+}
+
+func isFinished(b *ReadBatch) bool {
+	select {
+	case <-b.Done():
+		return true
+	default:
+		return false
+	}
+}
+
+// answerRead gives a follower its leader's response to the last read request.
+func (n *testNode) answerRead(t *testing.T, index uint64) {
+	t.Helper()
+	m := message(raftpb.MsgReadIndexResp, n.leadership.Lead, n.leadership.Term)
+	m.Index = new(index)
+	m.Entries = n.lastSent(raftpb.MsgReadIndex).GetEntries()
+	n.take(t, m)
+}
+
+// A read continues once the member has applied the index that the leader has confirmed, and no sooner. A second
+// response changes nothing.
+func TestReadWaitsUntilIndexIsApplied(t *testing.T) {
+	n := newFollower(t)
+	read := n.Reads.Join()
+	n.settle(t)
+	n.answerRead(t, 3)
+	n.answerRead(t, 1)
+	if index, confirmed := read.Index(); index != 3 || !confirmed {
+		t.Errorf("the read waits for entry %d, confirmed: %v; want 3 and true", index, confirmed)
+	}
+	n.Applied.Advance(2)
+	if isFinished(read) {
+		t.Fatal("the read has ended at entry 2, want it to wait for entry 3")
+	}
+	n.Applied.Advance(3)
+	if !isFinished(read) || read.Err() != nil {
+		t.Errorf("at entry 3, the read has ended: %v, with error %v; want true and none", isFinished(read), read.Err())
+	}
+}
+
+// A read fails if the leader's commit index is lower than this member's was, because the leader has lost entries.
+func TestReadFromLeaderThatLostEntries(t *testing.T) {
+	for index, want := range map[uint64]error{1: errs.Diverged, 2: nil} {
+		n := newTestNode(t)
+		n.take(t, appendAfterFirst(entry(2, 2)))
+		n.Applied.Advance(2)
+		read := n.Reads.Join()
+		n.settle(t)
+		n.answerRead(t, index)
+		if !isFinished(read) || !errors.Is(read.Err(), want) {
+			t.Errorf("with read index %d, the read has ended: %v, with error %v; want true and %v",
+				index, isFinished(read), read.Err(), want)
+		}
+		if (n.status.Loss != nil) != (want != nil) {
+			t.Errorf("with read index %d, the reported loss is %v; want one: %v", index, n.status.Loss, want != nil)
+		}
+	}
+}
+
+// A follower repeats a read request that its leader has not answered.
+func TestUnansweredReadIsRepeated(t *testing.T) {
+	n := newFollower(t)
+	n.Reads.Join()
+	n.settle(t)
+	n.sent = nil
+	n.hearLeader(t, minTimeoutTicks)
+	if n.lastSent(raftpb.MsgReadIndex) == nil {
+		t.Errorf("after the timeout, the follower has sent %v, want another read request", n.sent)
 	}
 }
