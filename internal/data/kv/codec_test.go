@@ -336,6 +336,9 @@ func TestDecodeBatchErrors(t *testing.T) {
 		{"key too long", encode(Batch{Commands: []Command{del(long)}}), codec.ErrCorrupt},
 		{"a TTL that overflows", sealed(0, 0, 0, 1, 5, 0xe8, 0x87, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 4, 0, 0), codec.ErrCorrupt},
 		{"a missing checksum", sealed(0, 0, 0, 1, 10, 0), codec.ErrCorrupt},
+		{"a checksum with another command", encode(Batch{
+			Commands: []Command{del("a"), {Op: OpChecksum, Checksum: &Checksum{Member: 1, Index: 1}}},
+		}), codec.ErrCorrupt},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -261,6 +261,9 @@ func TestListPages(t *testing.T) {
 		}},
 		{"a group is the last", Query{Limit: 9, Delimiter: "/", Span: record.Prefix("\xff/")}, []string{"[\xff/] ."}},
 		{"inside a group", Query{Limit: 9, Delimiter: "/", Span: record.Prefix("b/"), Prefix: "b/"}, []string{"b/ b/1 b/2 ."}},
+		{"outside the prefix", Query{Limit: 9, Delimiter: "/", Span: between("b0", "e"), Prefix: "b/"}, []string{
+			"b0 c/1 d .",
+		}},
 		{"by bytes", Query{Limit: 9, MaxBytes: 13, Span: record.Prefix("b")}, []string{"b/ ", "b/1 ", "b/2 ", "b0 ."}},
 		{"by bytes, just", Query{Limit: 9, MaxBytes: 15, Span: record.Prefix("b")}, []string{"b/ b/1 ", "b/2 b0 ."}},
 		{"by bytes of keys", Query{Limit: 9, MaxBytes: 5, Span: record.Prefix("b"), KeysOnly: true}, []string{

@@ -459,6 +459,22 @@ func TestCloneIsolation(t *testing.T) {
 	check(t, clone)
 }
 
+// DropData releases everything that grows with the data, so that two states need not fit in memory together.
+func TestDropData(t *testing.T) {
+	s := fullState(t)
+	s.DropData()
+	for part, size := range map[string]int{
+		"keys":             s.Len(),
+		"bytes of history": int(s.History().Bytes()),
+		"leases":           s.Leases(),
+		"stored results":   s.StoredResults(),
+	} {
+		if size != 0 {
+			t.Errorf("the state still has %d %s, want none", size, part)
+		}
+	}
+}
+
 // This test is for the race detector: it reads a clone while the original changes.
 func TestCloneReadDuringWrites(t *testing.T) {
 	s := NewState()

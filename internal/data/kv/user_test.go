@@ -135,6 +135,46 @@ func TestRefusedAuthChanges(t *testing.T) {
 	}
 }
 
+// Authentication cannot be enabled until there is a root user with the root role, who could disable it again.
+func TestAuthEnableNeedsRoot(t *testing.T) {
+	s := NewState()
+	for _, step := range []struct {
+		change AuthChange
+		want   Refusal
+	}{
+		{AuthChange{Op: AddUser, User: "other"}, RefusedNoUser},
+		{AuthChange{Op: AddUser, User: Root}, RefusedCondition},
+		{AuthChange{Op: GrantRole, User: Root, Role: Root}, NotRefused},
+	} {
+		got := apply(t, s, auth(step.change), auth(AuthChange{Op: AuthEnable}))[1].Refused
+		if got != step.want || s.NeedsToken() != (step.want == NotRefused) {
+			t.Errorf("after %+v, the refusal is %d (enabled: %v), want %d", step.change, got, s.NeedsToken(), step.want)
+		}
+	}
+}
+
+// The anonymous user can be deleted, and its roles can be changed, but it cannot be added or get a password.
+func TestChangesToAnonymousUser(t *testing.T) {
+	for op := AddUser; op <= RevokeRole; op++ {
+		c := auth(AuthChange{Op: op, User: AnonymousName})
+		want := op == DeleteUser || op == GrantRole || op == RevokeRole
+		if err := c.Validate(); (err == nil) != want {
+			t.Errorf("validating change %d returned %v, want it to be valid: %v", op, err, want)
+		}
+	}
+}
+
+// A full store rejects new users, roles and permissions, but rights can still be revoked.
+func TestGrowthOfAuthChanges(t *testing.T) {
+	for op := AuthEnable; op <= RevokePermission; op++ {
+		c := auth(AuthChange{Op: op})
+		want := op == AddUser || op == AddRole || op == GrantPermission
+		if got := c.Grows(); got != want {
+			t.Errorf("change %d needs more memory: %v, want %v", op, got, want)
+		}
+	}
+}
+
 // Clients keep their leases when authentication is enabled, but cannot use each other's.
 func TestLeaseFromBeforeAuthentication(t *testing.T) {
 	s := withUsers(t, Grant{Prefix: "a/", Write: true})
