@@ -3,6 +3,7 @@ package join
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,6 +34,23 @@ func TestRecordedPeers(t *testing.T) {
 		if peers := storage.ReadPeers(c.cfg.DataDir); len(peers) != 3 || peers[2].URL != moved {
 			t.Errorf("a member that has %s recorded %v", state, peers)
 		}
+	}
+}
+
+// Peers that have moved are identified by their names. Even if the names are mixed up, this member keeps its ID, and no
+// peer gets that ID.
+func TestMovedPeersAreFoundByName(t *testing.T) {
+	flags := []string{"etcd", "--name", "a", "--initial-cluster", "a=http://a:1,b=http://b:1,c=http://c:1"}
+	cfg, err := config.Parse(flags, []string{"PONTOON_MOVED=true"})
+	must(t, err)
+	want := slices.Clone(cfg.Cluster)
+	want[2].ID = 3
+
+	s := &Starter{Cfg: &cfg, Reopen: func() error { return nil }}
+	members := []membership.Member{{ID: 2, Name: "a"}, {ID: 3, Name: "c"}, {ID: 4, Name: "d"}, {ID: cfg.ID, Name: "b"}}
+	must(t, s.findMovedByName(&membership.Table{Members: members}))
+	if !slices.Equal(cfg.Cluster, want) {
+		t.Errorf("the members are %v, want %v", cfg.Cluster, want)
 	}
 }
 

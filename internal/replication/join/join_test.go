@@ -227,6 +227,22 @@ func TestJoinerIsRejected(t *testing.T) {
 	}
 }
 
+// With FindID, a member keeps its provisional ID and waits until its URL is added. It then joins with the added ID.
+func TestJoinerFindsItsID(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	j := &Joiner{Cfg: c.cfg, InstanceID: 7, FindID: true, Log: zap.NewNop()}
+	j.Cfg.SetPeerURL(peerURL(4))
+	_, err := j.poll(t.Context())
+	if err == nil || errors.Is(err, storage.ErrRefused) || j.Cfg.ID != 1 {
+		t.Fatalf("before it is added, member %d gets %v, want member 1 to wait", j.Cfg.ID, err)
+	}
+
+	c.apply(membership.OpAdd, membership.Member{ID: 4, PeerURLs: []string{peerURL(4)}, Learner: true})
+	if _, err := j.poll(t.Context()); err != nil || j.Cfg.ID != 4 {
+		t.Errorf("after it is added, member %d gets %v, want member 4 to join", j.Cfg.ID, err)
+	}
+}
+
 // A member that is waiting for its first snapshot has an empty table, so it learns from the peers
 // in --cluster that it was removed. A member of a former cluster learns it in the same way.
 func TestRemoved(t *testing.T) {
@@ -316,7 +332,11 @@ func TestCallerList(t *testing.T) {
 	call := func(header string) {
 		r := httptest.NewRequest(http.MethodGet, "/raft", nil)
 		r.Header.Set("X-PeerURLs", header)
-		callers.serve(httptest.NewRecorder(), r)
+		w := httptest.NewRecorder()
+		callers.serve(w, r)
+		if w.Code != http.StatusServiceUnavailable {
+			t.Errorf("the caller %q got status %d, want 503 so that it retries", header, w.Code)
+		}
 	}
 	for _, header := range []string{"", "b:1", "http://b:1/path", "http://a:1", "https://B:1", "http://b:1", "http://c:1,http://d:1"} {
 		call(header)

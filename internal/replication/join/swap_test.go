@@ -179,3 +179,38 @@ func TestSwapSupportEndsWhenLogChanges(t *testing.T) {
 		}
 	}
 }
+
+// A member that could not reach one of its peers refuses the swap only while the operator can keep using etcd.
+// Otherwise, the refusal would prolong an outage.
+func TestSwapIsRefusedOnlyIfEtcdCanContinue(t *testing.T) {
+	s := newSwapSite(t)
+	s.peers[2].URL = "https://c:1" // member 1 has no certificate
+	s.writeEtcdFiles(5)
+	for _, x := range []struct {
+		ownCluster uint64
+		forced     bool
+		lockedOut  bool
+		refused    bool
+	}{
+		{refused: true},
+		{ownCluster: 7},
+		{forced: true},
+		{lockedOut: true},
+	} {
+		cfg, err := config.Parse([]string{"etcd", "--data-dir", s.dataDir}, nil)
+		must(t, err)
+		cfg.ForceNewCluster = x.forced
+		dir := etcdswap.Dir(cfg.EtcdDir)
+		if x.lockedOut {
+			must(t, dir.LockOut())
+		}
+		source, err := dir.Open()
+		must(t, err)
+
+		w := &swap{Starter: &Starter{Cfg: &cfg}, joiner: &Joiner{OwnCluster: x.ownCluster}, source: source}
+		if err := w.checkSettings(); (err != nil) != x.refused {
+			t.Errorf("%+v: the check returned %v, want a refusal: %v", x, err, x.refused)
+		}
+		must(t, source.Close())
+	}
+}
