@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"runtime/debug"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -209,6 +211,33 @@ func TestAddressOfAnotherMember(t *testing.T) {
 			t.Errorf("%s: the connection was kept: %v", path, err)
 		}
 	}
+}
+
+// A failed TLS handshake closes its connection. Otherwise, each retry would use up a file descriptor on both members.
+func TestFailedHandshakeClosesConnection(t *testing.T) {
+	l, err := Listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	var closed atomic.Bool
+	go func() {
+		conn, err := l.Accept()
+		if err != nil {
+			return // the test has ended
+		}
+		defer conn.Close()
+		fmt.Fprint(conn, "not TLS")
+		_, _ = io.Copy(io.Discard, conn) // a reset also means that the caller has closed the connection
+		closed.Store(true)
+	}()
+
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // the garbage collector would close a leaked connection
+	call := PeerClient{Identity: secured(t, secret.New())}
+	if _, err := call.dialTLS(t.Context(), "tcp", l.Addr().String()); err == nil {
+		t.Fatal("the handshake with a peer without TLS succeeded, want an error")
+	}
+	poll.Until(t, "the connection to be closed", closed.Load)
 }
 
 // Failed lookups are reported as such, in errors and in the log.

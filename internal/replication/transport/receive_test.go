@@ -181,6 +181,22 @@ func TestLargeRequestsAreBounded(t *testing.T) {
 	}
 }
 
+// The message before a snapshot is held in memory, so one that is too large is rejected even if it is valid.
+func TestSnapshotMessageIsBounded(t *testing.T) {
+	e := newEnd(t, 1)
+	for padding, want := range map[int]int{maxSnapMessageBytes - 100: 204, maxSnapMessageBytes: 400} {
+		m := &raftpb.Message{Type: raftpb.MsgSnap.Enum(), From: new(uint64(2)), To: new(uint64(1))}
+		m.Context = make([]byte, padding)
+		b := marshal(t, m)
+		body := bytes.NewReader(append(size(len(b)), b...))
+		w := httptest.NewRecorder()
+		e.Handler(nil).ServeHTTP(w, e.request(t, http.MethodPost, "/raft/snapshot", 2, nil, body))
+		if w.Code != want {
+			t.Errorf("the response to a message of %d bytes is %d %s, want %d", len(b), w.Code, w.Body, want)
+		}
+	}
+}
+
 // The numbers of concurrent large messages and of concurrent snapshots are limited. Small messages are not affected.
 func TestConcurrentRequestsAreBounded(t *testing.T) {
 	e := newEnd(t, 1)
