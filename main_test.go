@@ -139,6 +139,18 @@ func TestDiskErrorWhileStopping(t *testing.T) {
 	}
 }
 
+// A failure during a regular stop is reported. If the member is already failing, only a disk error is added.
+func TestLateFailures(t *testing.T) {
+	late := errors.New("late failure")
+	for reason, want := range map[error]bool{nil: true, errRemoved: false} {
+		s := &server{store: &kvstore{failC: make(chan error, 1)}}
+		s.store.reportFailure(late)
+		if err := s.addLateFailures(reason); errors.Is(err, late) != want {
+			t.Errorf("stopping because of %v returned %v, want the late failure: %v", reason, err, want)
+		}
+	}
+}
+
 // The server passes the limits to its components, and runs their periodic tasks.
 func TestServerConnectsItsParts(t *testing.T) {
 	virtual(t, func(t *testing.T) {
