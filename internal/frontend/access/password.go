@@ -146,6 +146,7 @@ func (l *logins) remember(user string, login knownLogin) {
 // single machine can use any of them.
 func (c *Caller) host() string {
 	host, _, _ := net.SplitHostPort(c.Addr)
+	host, _, _ = strings.Cut(host, "%") // ParseIP rejects the zone of a link-local address
 	if ip := net.ParseIP(host); ip != nil && ip.To4() == nil {
 		return ip.Mask(net.CIDRMask(64, 128)).String()
 	}

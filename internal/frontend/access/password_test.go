@@ -410,3 +410,17 @@ func BenchmarkDerive(b *testing.B) {
 		derive("app", "password", "salt")
 	}
 }
+
+// A machine cannot get more turns by changing its port or its address within an IPv6 network, even a link-local one.
+func TestCallerHost(t *testing.T) {
+	for addr, want := range map[string]string{
+		"10.0.0.1:1":          "10.0.0.1",
+		"[2001:db8::1]:1":     "2001:db8::",
+		"[2001:db8:0:1::1]:1": "2001:db8:0:1::",
+		"[fe80::1%eth0]:1":    "fe80::",
+	} {
+		if got := (&Caller{Credentials: Credentials{Addr: addr}}).host(); got != want {
+			t.Errorf("the host of %s is %q, want %q", addr, got, want)
+		}
+	}
+}
