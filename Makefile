@@ -14,7 +14,7 @@ GO_IMAGE   ?= $(shell sed -n 's/^ARG GO_IMAGE=//p' deploy/Dockerfile)
 ETCD_IMAGE ?= $(shell sed -n 's/^FROM //p' docs/docker.md)
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
-# The name and the address of the packages' maintainer, as in: Jane Doe <jane@example.org>
+# The name and email address of the packages' maintainer, for example: Jane Doe <jane@example.org>
 MAINTAINER ?=
 export MAINTAINER
 

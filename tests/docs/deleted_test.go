@@ -21,7 +21,7 @@ func TestDeletedFiles(t *testing.T) {
 		path    string
 	}{
 		{"the log of one member", []int{2}, "var/lib/pontoon/wal"},
-		{"the file starts of one member", []int{2}, "var/lib/pontoon/starts"},
+		{"the starts file of one member", []int{2}, "var/lib/pontoon/starts"},
 		{"the files of all members", []int{1, 2, 3}, "var/lib/pontoon"},
 	} {
 		t.Run(row.name, func(t *testing.T) {

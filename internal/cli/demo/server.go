@@ -19,7 +19,7 @@ import (
 )
 
 // server serves the web console, to which it adds the counter, and buttons that stop and start members. It forwards
-// all other requests to a running member, so that the page works while others are stopped.
+// all other requests to a running member, so that the page works while other members are stopped.
 //
 // The members do not know that they are in a demo. Only the supervisor can stop them, and only on requests that have
 // the token. Other users and pages of other origins do not know it: it is in the console's address, after the #, which

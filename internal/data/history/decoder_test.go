@@ -7,7 +7,8 @@ import (
 	"pontoon/internal/data/codec"
 )
 
-// A snapshot omits archived values that are still current. If it lacks such an entry, the value must not become empty.
+// A snapshot omits archived values that are still current. If the current entry is missing, the value must not become
+// empty.
 func TestSharedValueMustExist(t *testing.T) {
 	s := full(t)
 	delete(s.entries, "a")

@@ -153,7 +153,7 @@ func TestAuthEnableNeedsRoot(t *testing.T) {
 	}
 }
 
-// The anonymous user can be deleted, and its roles can be changed, but it cannot be added or get a password.
+// The anonymous user can be deleted, and its roles can be changed, but it cannot be added or given a password.
 func TestChangesToAnonymousUser(t *testing.T) {
 	for op := AddUser; op <= RevokeRole; op++ {
 		c := auth(AuthChange{Op: op, User: AnonymousName})

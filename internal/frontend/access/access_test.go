@@ -74,7 +74,7 @@ func TestNewFollowsFlags(t *testing.T) {
 	}
 }
 
-// A web page cannot reach a guarded handler, neither by a host name of its own nor with a cross-origin request.
+// A web page cannot reach a guarded handler, either through a host name of its own or with a cross-origin request.
 func TestGuardRejectsWebPages(t *testing.T) {
 	for _, row := range []struct {
 		host   string
@@ -98,8 +98,8 @@ func TestGuardRejectsWebPages(t *testing.T) {
 	}
 }
 
-// If only clients on this machine can connect, the names of other machines in the local network are rejected: each of
-// them could claim such a name.
+// If only clients on this machine can connect, the names of other machines on the local network are rejected, because
+// any of those machines could claim such a name.
 func TestLocalHosts(t *testing.T) {
 	own, err := os.Hostname()
 	if err != nil {

@@ -100,8 +100,8 @@ func TestRejectionsPerPeriod(t *testing.T) {
 	}
 }
 
-// A request with an unknown outcome gets a line even if its token has used up its lines, unless the request cannot have
-// changed anything.
+// A request with an unknown outcome gets a line even if its token has used up its quota of lines, unless the request
+// cannot have changed anything.
 func TestAuditRecordsUnknownOutcomes(t *testing.T) {
 	writer := kv.Rights{Grants: []kv.Grant{{Write: true}}}
 	put := &kv.Command{Op: kv.OpPut, Key: "a"}
@@ -134,7 +134,7 @@ func TestAuditRecordsUnknownOutcomes(t *testing.T) {
 	}
 }
 
-// A line says who tried to change what, and with which outcome.
+// A line says who tried to change what, and with what outcome.
 func TestAuditLine(t *testing.T) {
 	writes := &kv.Txn{Then: []kv.TxnOp{
 		{Op: kv.OpPut, Key: "a/b\n", Value: []byte("secret")},
@@ -171,7 +171,7 @@ func TestAuditLine(t *testing.T) {
 	}
 }
 
-// Reads and unidentified clients have no lines, and neither has a member without an audit log.
+// Reads and requests from unidentified clients are not logged. A member without an audit log writes no lines.
 func TestAuditSkipsRequests(t *testing.T) {
 	var log bytes.Buffer
 	a := &Access{Audit: &log, Log: zap.NewNop()}
@@ -200,13 +200,13 @@ func (l *tornLog) Write(line []byte) (int, error) {
 	return l.Buffer.Write(line)
 }
 
-// A line that could not be written is counted and reported, and its remains do not damage the next line.
+// A line that could not be written is counted and reported, and the partial line does not damage the next line.
 func TestAuditRecoversFromFailedWrite(t *testing.T) {
 	log := &tornLog{full: true}
 	a := &Access{Audit: log, Log: logging.TrackFailures(zap.NewNop())}
 	a.writeAudit(&auditLine{})
 	if failures := logging.Failures(a.Log); len(failures) != 1 {
-		t.Errorf("the member reports the failures %q, want that of the audit log", failures)
+		t.Errorf("the member reports the failures %q, want the audit log's failure", failures)
 	}
 	log.full = false
 	a.writeAudit(&auditLine{})

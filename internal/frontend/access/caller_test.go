@@ -35,7 +35,7 @@ func createApp(rights kv.Rights) kv.Command {
 type laggingTokens struct {
 	stateTokens
 	missing []kv.Command
-	err     error // of CatchUp
+	err     error // returned by CatchUp
 }
 
 func (l *laggingTokens) CatchUp(context.Context) error {
@@ -112,7 +112,7 @@ func TestCredentialsIdentifyClient(t *testing.T) {
 		{"wrong secret", a, withToken(appToken + "0"), ""},
 		{"root token", a, withToken(rootToken), "root"},
 		{"wrong root token", a, withToken(rootToken + "0"), ""},
-		{"scheme in lower case", a, withHeaders("bearer " + appToken), "app"},
+		{"lowercase scheme", a, withHeaders("bearer " + appToken), "app"},
 		{"other scheme", a, withHeaders("Digest " + appToken), ""},
 		{"short header", a, withHeaders("x"), ""},
 		{"two headers", a, withHeaders("Bearer "+appToken, "Bearer "+rootToken), ""},
@@ -161,7 +161,7 @@ func TestAuthorizeCatchesUp(t *testing.T) {
 	log := []kv.Command{createApp(kv.AllRights), {Op: kv.OpDeleteToken, Key: "app"}}
 	for _, row := range []struct {
 		name               string
-		applied, committed int // entries of log
+		applied, committed int // numbers of entries in log
 		right              Right
 		catchUp, want      error
 	}{
@@ -207,7 +207,8 @@ func TestLookupsAreLimited(t *testing.T) {
 	mustAuthorize(t, a, withToken(appToken), NoRight)
 }
 
-// A client sees its own leases, and those whose keys it can all read. It never sees a key that it may not read.
+// A client sees its own leases, and other leases if it can read all their keys. It never sees a key that it may not
+// read.
 func TestReadLease(t *testing.T) {
 	reader := kv.Grant{Prefix: "a"}
 	for _, row := range []struct {
@@ -269,7 +270,7 @@ func TestGuessesAreLogged(t *testing.T) {
 				t.Errorf("%s: the lines count %v attempts, want %v", name, calls, want)
 			}
 			if text := fmt.Sprint(logs.All()); strings.Contains(text, guess) {
-				t.Errorf("%s: the log is %s, want it without the secret", name, text)
+				t.Errorf("%s: the log is %s, want it to omit the secret", name, text)
 			}
 		})
 	}

@@ -210,7 +210,7 @@ func TestPasswordIsRememberedUntilItChanges(t *testing.T) {
 	}
 
 	if hash := setPassword("new"); bcrypt.CompareHashAndPassword([]byte(hash), []byte("new")) != nil {
-		t.Errorf("the hash for etcd is %q, want one of the new password", hash)
+		t.Errorf("the hash for etcd is %q, want a hash of the new password", hash)
 	}
 	if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "right"); err != ErrWrongPassword {
 		t.Errorf("the old password: %v", err)

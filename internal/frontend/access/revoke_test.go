@@ -213,8 +213,8 @@ func TestStillAllowed(t *testing.T) {
 		want    error
 	}{
 		{"unused right", update(kv.Update{Rights: &kv.Rights{Grants: reader, Cluster: true}}), nil},
-		{"right for the cluster", update(kv.Update{Rights: &kv.Rights{Grants: reader}}), errs.Forbidden},
-		{"right for the key", update(kv.Update{Rights: &kv.Rights{Cluster: true}}), errs.Forbidden},
+		{"right to manage the cluster", update(kv.Update{Rights: &kv.Rights{Grants: reader}}), errs.Forbidden},
+		{"right to read the key", update(kv.Update{Rights: &kv.Rights{Cluster: true}}), errs.Forbidden},
 		{"new secret", update(kv.Update{Hash: [32]byte{1}}), ErrUnknownToken},
 		{"tokens are no longer required", kv.Command{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.AuthDisable}}, nil},
 	} {

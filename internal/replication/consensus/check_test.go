@@ -10,7 +10,7 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// Each forwarded entry must be a normal entry with a batch that a follower can have proposed.
+// Each forwarded entry must be a normal entry with a batch that a follower could have proposed.
 func TestCheckProposal(t *testing.T) {
 	now := time.Now()
 	limit := uint64(now.Add(maxClockError).UnixMilli())
@@ -32,8 +32,8 @@ func TestCheckProposal(t *testing.T) {
 	}
 }
 
-// A snapshot file must be of this cluster, and match its message. A known loss of data rejects a snapshot only if its
-// sender lacks entries that this member has.
+// A snapshot file must belong to this cluster and match its message. After a known data loss, a snapshot is rejected
+// only if its sender lacks entries that this member has.
 func TestCheckSnapshot(t *testing.T) {
 	type header = storage.SnapshotHeader
 	n := newTestNode(t)
@@ -47,12 +47,12 @@ func TestCheckSnapshot(t *testing.T) {
 		loss     *DataLoss
 		accepted bool
 	}{
-		"a matching file":                   {own, nil, true},
-		"another index":                     {header{Index: 11, Term: 2, Members: n.table()}, nil, false},
-		"another cluster":                   {header{Index: 10, Term: 2, Members: &foreign}, nil, false},
-		"the sender lacks our entries":      {own, &DataLoss{Leader: 2, Holder: 1}, false},
-		"the sender lacks those of a third": {own, &DataLoss{Leader: 2, Holder: 3}, true},
-		"a third lacks our entries":         {own, &DataLoss{Leader: 3, Holder: 1}, true},
+		"a matching file":                           {own, nil, true},
+		"another index":                             {header{Index: 11, Term: 2, Members: n.table()}, nil, false},
+		"another cluster":                           {header{Index: 10, Term: 2, Members: &foreign}, nil, false},
+		"the sender lacks our entries":              {own, &DataLoss{Leader: 2, Holder: 1}, false},
+		"the sender lacks a third member's entries": {own, &DataLoss{Leader: 2, Holder: 3}, true},
+		"a third member lacks our entries":          {own, &DataLoss{Leader: 3, Holder: 1}, true},
 	} {
 		n.status.Loss = x.loss
 		n.Publish()

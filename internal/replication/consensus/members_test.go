@@ -54,7 +54,7 @@ func TestSelfRemovalIsCheckedAgain(t *testing.T) {
 	}
 }
 
-// replicateTo lets ticks pass, in which the given members respond to all heartbeats and acknowledge all entries.
+// replicateTo lets ticks pass, during which the given members respond to all heartbeats and acknowledge all entries.
 func (n *testNode) replicateTo(t *testing.T, ticks int, ids ...uint64) {
 	t.Helper()
 	for range ticks {
@@ -94,7 +94,7 @@ func changeOf(op membership.Op, id uint64) membership.TableChange {
 // addLearner lets the leader choose the ID.
 var addLearner = change(membership.OpAdd, membership.Member{PeerURLs: []string{testURL(4)}, Learner: true})
 
-// A change takes one log entry and no transfer of leadership. It succeeds as soon as it is committed, and not before.
+// A change needs one log entry and no transfer of leadership. It succeeds as soon as it is committed, and not before.
 func TestChangeEndsWithCommit(t *testing.T) {
 	for name, x := range map[string]struct {
 		change  membership.TableChange
@@ -266,8 +266,8 @@ func TestLeaderRemovesItself(t *testing.T) {
 	}
 }
 
-// The leader promotes the learners that have requested it and have caught up. One that is behind does not delay the
-// others, and a promotion does not displace a change that is in progress.
+// The leader promotes the learners that have requested it and have caught up. A learner that is behind does not delay
+// the others, and a promotion does not displace a change that is in progress.
 func TestLearnersArePromoted(t *testing.T) {
 	n := restoreTestNode(t, func(disk *storage.Loaded) {
 		withMembers(6, 3)(disk)

@@ -308,15 +308,15 @@ func TestCaughtUpBeforeFirstTick(t *testing.T) {
 	n.take(t, message(raftpb.MsgVoteResp, 2, 2))
 	n.acknowledge(t, 2, n.last())
 	if !n.tracker.caughtUp(2) {
-		t.Error("a follower with all entries does not count as caught up, want it to")
+		t.Error("a follower with all entries does not count as caught up, want it to count")
 	}
 	n.node.ReportUnreachable(2)
 	if n.tracker.caughtUp(2) {
-		t.Error("a follower that is being probed counts as caught up, want it not to")
+		t.Error("a follower that is being probed counts as caught up, want it not to count")
 	}
 }
 
-// A leader keeps nothing about a member that was removed.
+// A leader keeps no state for a member that was removed.
 func TestRemovedMemberIsForgotten(t *testing.T) {
 	n := newLeader(t)
 	n.startChange(t, changeOf(membership.OpRemove, 3))

@@ -393,7 +393,7 @@ func TestProposalsOfMinorityDoNotKeepLeader(t *testing.T) {
 	}
 }
 
-// queuePut adds a command of a client to the queue.
+// queuePut adds a client's command to the queue.
 func (n *testNode) queuePut() *proposal.Proposal {
 	p := proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"})
 	n.Proposals.Add(p, n.ticks)

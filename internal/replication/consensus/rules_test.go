@@ -103,7 +103,7 @@ func TestRequestsFailOnlyWithoutLeader(t *testing.T) {
 	}
 }
 
-// hearLeader lets ticks pass on a follower. In each, it receives a heartbeat from its leader.
+// hearLeader lets ticks pass on a follower. In each tick, the follower receives a heartbeat from its leader.
 func (n *testNode) hearLeader(t *testing.T, ticks uint64) {
 	t.Helper()
 	for range ticks {
@@ -112,7 +112,7 @@ func (n *testNode) hearLeader(t *testing.T, ticks uint64) {
 	}
 }
 
-// Requests in flight are sent to a new leader at once. A commit is no reason to repeat them.
+// Requests in flight are sent to a new leader at once. A commit does not cause them to be repeated.
 func TestRequestsFollowNewLeader(t *testing.T) {
 	n := newFollower(t)
 	n.take(t, message(raftpb.MsgHeartbeat, 2, 2))
@@ -210,7 +210,7 @@ func TestTicksMoveLeaseClock(t *testing.T) {
 	}
 }
 
-// Followers send each other no messages, so a follower does not take another one's silence for a failure.
+// Followers send each other no messages, so a follower does not mistake another follower's silence for a failure.
 func TestFollowerExpectsNoMessagesFromFollowers(t *testing.T) {
 	n := newFollower(t)
 	n.hearLeader(t, 2*n.electionTimeoutTicks())

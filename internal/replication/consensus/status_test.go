@@ -29,7 +29,8 @@ func TestPublish(t *testing.T) {
 	}
 }
 
-// A member stops offering its snapshot when its data turns out to be wrong. One from the leader is offered again.
+// A member stops offering its snapshot when its data turns out to be wrong. It does offer a snapshot that it later
+// receives from the leader.
 func TestWrongDataWithdrawsSnapshot(t *testing.T) {
 	n := newTestNode(t)
 	n.Observe(n.ApplyStatus.Load())

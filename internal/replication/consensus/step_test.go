@@ -453,7 +453,7 @@ func TestMessagesThatNeedState(t *testing.T) {
 	}
 }
 
-// A former leader lacks entries that were committed later, which is no loss of data. It is told the current term, so
+// A former leader lacks entries that were committed later, which is not data loss. It is told the current term, so
 // that it steps down.
 func TestMessagesFromFormerLeader(t *testing.T) {
 	beat := message(raftpb.MsgHeartbeat, 3, 1)
@@ -478,8 +478,8 @@ func readConfirmation(from, term, read uint64) *raftpb.Message {
 	return m
 }
 
-// A leader learns nothing from responses of an earlier term or of a sender that is not a member. Nor does a rejection
-// show that its log has lost entries.
+// A leader learns nothing from responses that have an earlier term or whose sender is not a member. Nor does a
+// rejection show that the leader's log has lost entries.
 func TestResponsesThatProveNothing(t *testing.T) {
 	oldAck := message(raftpb.MsgAppResp, 2, 1)
 	oldAck.Index = new(uint64(99))

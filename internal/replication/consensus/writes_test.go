@@ -372,7 +372,7 @@ func removalEntry(t *testing.T, term uint64) *raftpb.Entry {
 	return e
 }
 
-// appendOf returns a message from member 2, the leader of term 2, with one entry that follows another of that term.
+// appendOf returns a message from member 2, the leader of term 2, with one entry that follows another from that term.
 func appendOf(index, commit uint64) *raftpb.Message {
 	m := appendAfterFirst(entry(index, 2))
 	m.Index = new(index - 1)
@@ -447,7 +447,8 @@ func TestCommitDoesNotWaitForLeadersDisk(t *testing.T) {
 }
 
 // newLeaderBehindBarrier returns a leader whose disk hangs before it has written the commit of member 3's removal. Only
-// the given members have acknowledged that entry and the one before it, which has a command of the leader's client.
+// the given members have acknowledged that entry and the one before it, which contains a command from the leader's
+// client.
 func newLeaderBehindBarrier(t *testing.T, acks ...uint64) *testNode {
 	t.Helper()
 	n := newLeader(t)
@@ -464,7 +465,7 @@ func newLeaderBehindBarrier(t *testing.T, acks ...uint64) *testNode {
 }
 
 // The barrier only lowers the commit index in a message. A follower that lags must not commit entries that it has not
-// acknowledged, because its own may differ.
+// acknowledged, because its own entries may differ.
 func TestBarrierDoesNotRaiseCommit(t *testing.T) {
 	n := newLeaderBehindBarrier(t, 2)
 	n.wait(t, n.Config.TickInterval)

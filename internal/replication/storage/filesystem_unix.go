@@ -116,7 +116,7 @@ func tryLockShared(path string) (*fileutil.LockedFile, error) {
 	return asLock(f, err)
 }
 
-// asLock returns f as a lock, or closes f if the attempt to lock it has failed with err.
+// asLock returns f as a lock, or closes f if the attempt to lock it failed with err.
 func asLock(f *os.File, err error) (*fileutil.LockedFile, error) {
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		err = fileutil.ErrLocked

@@ -63,8 +63,8 @@ func withHugeSegments(t *testing.T) (restore func()) {
 	return restore
 }
 
-// On a full disk, the wal is kept from allocating its next segment. The wal waits for the hold, so each way out must
-// release it.
+// On a full disk, the wal is prevented from allocating its next segment. The wal blocks until the hold is released, so
+// every code path must release it.
 func TestSegmentHold(t *testing.T) {
 	d := &Store{Dir: t.TempDir(), log: quietLog}
 	must(t, makeDir(d.LogDir()))

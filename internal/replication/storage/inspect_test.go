@@ -24,8 +24,8 @@ func TestInspectRefusesRunningMember(t *testing.T) {
 	must(t, err)
 }
 
-// Inspect tells an operator which member to recover from. It must not hide a loss or existing data, must not read files
-// that are half replaced, and changes nothing.
+// Inspect tells an operator which member to recover from. It must not hide a loss or existing data, must not read
+// partially replaced files, and must not change anything.
 func TestInspect(t *testing.T) {
 	remove := func(names ...string) func(*Store) {
 		return func(d *Store) {

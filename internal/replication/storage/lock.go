@@ -15,8 +15,8 @@ import (
 
 // A process that uses a data directory holds two locks, and takes them in this order:
 //
-//  1. The lock on the directory itself, which lasts even if someone deletes the files in it. Network file systems
-//     enforce this lock only among the processes of one machine, if at all.
+//  1. The lock on the directory itself, which is unaffected if the files in it are deleted. Network file systems
+//     enforce this lock only between processes on the same machine, if at all.
 //  2. The lock on the file LOCK, which also keeps out other machines. This lock protects nothing once the file has
 //     been deleted, because the next process creates a new file.
 
@@ -77,7 +77,8 @@ func (s *Store) awaitLock(path string, tryLock func(string) (*fileutil.LockedFil
 	}
 }
 
-// recordHolder describes this process in the lock file, for the error of a process that cannot get the lock.
+// recordHolder writes this process's ID to the lock file, so that a process that cannot get the lock can name the
+// holder in its error.
 func recordHolder(lock *os.File) error {
 	if err := lock.Truncate(0); err != nil {
 		return err

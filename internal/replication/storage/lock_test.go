@@ -44,7 +44,7 @@ func TestDirectoryInUse(t *testing.T) {
 	})
 }
 
-// On a network file system, LOCK is all that shows a member on another machine.
+// On a network file system, only LOCK reveals a member on another machine.
 func TestLockFileInUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, _ := newTestDir(t, t.TempDir())
@@ -75,7 +75,7 @@ func TestReaderKeepsMemberOut(t *testing.T) {
 		}
 	})
 	if present(filepath.Join(d.Dir, lockFile)) {
-		t.Error("LOCK exists, want it to stay missing: it might belong to another user than the member's")
+		t.Error("LOCK exists, want it to stay missing: a new one might not belong to the member's user")
 	}
 
 	must(t, reader.Close())

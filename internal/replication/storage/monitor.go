@@ -24,9 +24,9 @@ var filesTask = logging.Task{
 	Grace: 5 * time.Second, // a file may be missing for a moment, for example while an operator replaces it
 }
 
-// MonitorFiles reports the loss of any file that the next start needs, until ctx ends. Nothing else would notice,
-// because writes to an open file still succeed, and the other files are read only at start. snapshotIndex returns the
-// index of the latest snapshot, or 0 if the member has none yet. Call MonitorFiles after NextIncarnation.
+// MonitorFiles runs until ctx ends, and reports the loss of any file that the next start needs. Nothing else would
+// notice, because writes to an open file still succeed, and the other files are only read at startup. snapshotIndex
+// returns the index of the latest snapshot, or 0 if the member has none yet. Call MonitorFiles after NextIncarnation.
 func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
 	for ctx.Err() == nil {
 		err := s.checkFiles(snapshotIndex())

@@ -121,7 +121,7 @@ func TestMonitorAgreesWithStart(t *testing.T) {
 	})
 }
 
-// Only the original content of a small file ends the report.
+// The report clears only when a small file has its original content again.
 func TestMonitorAfterSmallFileIsPutBack(t *testing.T) {
 	for name, outdated := range map[string]any{formatFile: format - 1, "starts": []handshake.Position{{Writes: 1}}} {
 		synctest.Test(t, func(t *testing.T) {

@@ -43,7 +43,8 @@ func TestPauseAfterUnexpectedlyFullDisk(t *testing.T) {
 	})
 }
 
-// The size of a snapshot is only an estimate, so one that seems not to fit is attempted, and again after a pause.
+// The size of a snapshot is only an estimate, so the member tries to write a snapshot even if it does not seem to fit,
+// and retries after a pause.
 func TestPauseAfterFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// The kernel resolves s.Dir to /proc, which has no free space. filepath.Join resolves it to dir.

@@ -85,7 +85,7 @@ func TestReceivedSnapshotsAreVerified(t *testing.T) {
 	must(t, d.ReceiveSnapshot(at, bytes.NewReader(good), fits))
 	d.MaxState = 0
 
-	// The file that raft knows is replaced only if it is damaged or does not fit.
+	// The file that raft knows about is replaced only if it is damaged or does not fit.
 	other := file(SnapshotHeader{Index: at, Term: 2, Members: table}, at)
 	for _, b := range [][]byte{good, other} {
 		must(t, d.ReceiveSnapshot(at, bytes.NewReader(b), fits))
@@ -267,6 +267,6 @@ func TestFilesMeasuresSnapshotsAndDisk(t *testing.T) {
 		t.Errorf("the snapshot has %d bytes and the next one %d, want 20 and 301", files.Snapshot, files.NextSnapshot)
 	}
 	if files.Free <= 0 || files.Size < files.Free {
-		t.Errorf("%d of %d bytes are free, want a part of the disk", files.Free, files.Size)
+		t.Errorf("%d of %d bytes are free, want part of the disk", files.Free, files.Size)
 	}
 }

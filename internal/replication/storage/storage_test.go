@@ -532,7 +532,7 @@ func TestOpenCleansPath(t *testing.T) {
 }
 
 // Members that start together may create a common parent at the same moment. Like such a directory, a dangling symlink
-// is missing for Stat, but exists for Mkdir.
+// is missing according to Stat, but exists according to Mkdir.
 func TestMakeDirLosesRace(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	must(t, os.Symlink("missing", dir))

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The peer port makes its callers send small packets, because some networks drop large ones without a trace.
+// The peer port makes its callers send small packets, because some networks silently drop large ones.
 func TestPacketsAreSmall(t *testing.T) {
 	l, err := Listen("127.0.0.1:0")
 	if err != nil {

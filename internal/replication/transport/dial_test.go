@@ -235,7 +235,7 @@ func TestFailedHandshakeClosesConnection(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // the garbage collector would close a leaked connection
 	call := PeerClient{Identity: secured(t, secret.New())}
 	if _, err := call.dialTLS(t.Context(), "tcp", l.Addr().String()); err == nil {
-		t.Fatal("the handshake with a peer without TLS succeeded, want an error")
+		t.Fatal("the handshake with a non-TLS peer succeeded, want an error")
 	}
 	poll.Until(t, "the connection to be closed", closed.Load)
 }

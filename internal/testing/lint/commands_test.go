@@ -71,7 +71,7 @@ func TestScriptProblem(t *testing.T) {
 }
 
 const (
-	needsFail      = "curl exits with 0 after an error response; add -f"
+	needsFail      = "curl exits with status 0 after an error response; add -f"
 	hidesStatus    = "the pipeline hides a failed request; save the response first, and continue with &&"
 	replacesBackup = "a failure replaces the earlier backup; write NAME.tmp, and rename it after &&"
 )
@@ -118,7 +118,8 @@ func requestProblem(before, text string) string {
 		return replacesBackup
 	}
 
-	// A pipeline has the status of its last command. grep fails without input, and pontoon verify with incomplete input.
+	// A pipeline has the exit status of its last command. grep fails on empty input, and pontoon verify fails on
+	// incomplete input.
 	last := strings.TrimSpace(stages[len(stages)-1])
 	noticesFailure := strings.HasPrefix(last, "grep ") || strings.Contains(text, "pontoon verify")
 	keepsResult := isCurl || isBackup || isSaved || strings.HasSuffix(before, "=$(") || strings.HasPrefix(last, "curl ")
