@@ -24,12 +24,23 @@ func LocateData(dir string) (string, error) {
 	return dir, err
 }
 
-// hasMemberFiles is like hasFile, but also recognizes a member's directory from which the named file was deleted.
+// hasMemberFiles is like hasFile, but also recognizes a member's directory from which the named file was deleted. It
+// then requires two of the member's other files, because a single one could belong to another program.
 func hasMemberFiles(dir, name string) (bool, error) {
 	if found, err := hasFile(dir, name); found || err != nil {
 		return found, err
 	}
-	return hasFile(dir, "synced") // every write to the log updates it
+	count := 0
+	for _, other := range []string{"wal", "snap", "synced"} {
+		found, err := hasFile(dir, other)
+		if err != nil {
+			return false, err
+		}
+		if found {
+			count++
+		}
+	}
+	return count >= 2, nil
 }
 
 // hasFile reports whether a data directory contains the named file. It returns unexpected errors, because guessing

@@ -4,47 +4,55 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 )
 
 // A member must find its data under either name, or refuse to start. It must never start empty next to its data.
 func TestDataDirLayouts(t *testing.T) {
-	withFile := func(name string) string {
+	withFiles := func(subdir, names string) string {
 		dir := t.TempDir()
-		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(dir, subdir), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(path, nil, 0o600); err != nil {
-			t.Fatal(err)
+		for name := range strings.FieldsSeq(names) {
+			if err := os.WriteFile(filepath.Join(dir, subdir, name), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
 		}
 		return dir
 	}
 
-	for _, name := range []string{"starts", "synced"} { // either file may have been deleted
-		dir := withFile("member/pontoon/" + name)
+	for _, names := range []string{"starts", "wal snap", "wal synced"} { // the other files may have been deleted
+		dir := withFiles("member/pontoon", names)
 		for _, args := range [][]string{{"--data-dir", dir}, {"etcd", "--data-dir", dir}} {
 			c, err := Parse(args, nil)
 			if err != nil || c.DataDir != filepath.Join(dir, "member", "pontoon") || c.FlagDataDir() != dir {
-				t.Errorf("%q with only %s: the data is in %s: %v", args, name, c.DataDir, err)
+				t.Errorf("%q with only %s: the data is in %s: %v", args, names, c.DataDir, err)
 			}
 		}
 	}
 
-	for _, name := range []string{"format", "synced"} {
-		dir := withFile(name)
+	for _, names := range []string{"format", "wal snap", "snap synced"} {
+		dir := withFiles("", names)
 		if c, err := Parse([]string{"--data-dir", dir}, nil); err != nil || c.DataDir != dir || c.EtcdDir != "" {
-			t.Errorf("with Pontoon's flags and only %s, the data is in %s: %v", name, c.DataDir, err)
+			t.Errorf("with Pontoon's flags and only %s, the data is in %s: %v", names, c.DataDir, err)
 		}
 		_, err := Parse([]string{"etcd", "--data-dir", dir}, nil)
-		wantUsageError(t, "etcd's settings and only "+name, err, "move them to")
+		wantUsageError(t, "etcd's settings and only "+names, err, "move them to")
+	}
+
+	for _, name := range []string{"wal", "snap"} {
+		if _, err := Parse([]string{"etcd", "--data-dir", withFiles("", name)}, nil); err != nil {
+			t.Errorf("with etcd's settings and another program's %s, Parse returned %v, want no error", name, err)
+		}
 	}
 }
 
 // Only a missing file means that a layout is not in use. A symlink loop makes stat fail, even for root.
 func TestUnknownLayout(t *testing.T) {
-	for _, name := range []string{"member", "format"} {
+	for _, name := range []string{"member", "format", "wal"} {
 		dir := t.TempDir()
 		if err := os.Symlink(name, filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
