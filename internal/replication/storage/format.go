@@ -49,6 +49,9 @@ func checkFormat(dir string) (isNew bool, err error) {
 
 // missingFormatError explains how to restore the format file, whose content is the same for all releases.
 func missingFormatError(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, "snap", "db")); err == nil { // etcd's log is also named wal
+		return fmt.Errorf("%w: %s is etcd's member directory; set --data-dir to its parent", ErrRefused, dir)
+	}
 	path := filepath.Join(dir, formatFile)
 	line := strings.TrimSpace(addChecksum(strconv.Itoa(format)))
 	return fmt.Errorf("%w: %s is missing, and the directory was not changed; if Pontoon did not create the directory, "+

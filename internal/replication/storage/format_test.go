@@ -38,6 +38,17 @@ func TestOtherFormatIsRefused(t *testing.T) {
 	}
 }
 
+// etcd's member directory also has a log and no format file, but the refusal must not suggest creating one there.
+func TestEtcdMemberDirectoryIsRefused(t *testing.T) {
+	dir := t.TempDir()
+	must(t, makeDir(filepath.Join(dir, "wal")))
+	must(t, makeDir(filepath.Join(dir, "snap", "db")))
+	const want = "set --data-dir to its parent"
+	if _, err := Open(dir, 1, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), want) {
+		t.Errorf("Open returned %v, want a refusal with %q", err, want)
+	}
+}
+
 // describeFiles returns the size and modification time of dir and of everything in it.
 func describeFiles(t *testing.T, dir string) map[string]string {
 	t.Helper()
