@@ -26,7 +26,7 @@ var filesTask = logging.Task{
 
 // MonitorFiles runs until ctx ends, and reports the loss of any file that the next start needs. Nothing else would
 // notice, because writes to an open file still succeed, and the other files are only read at startup. snapshotIndex
-// returns the index of the latest snapshot, or 0 if the member has none yet. Call MonitorFiles after NextIncarnation.
+// returns the index of the latest snapshot, or 0 if the member has none yet.
 func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
 	for ctx.Err() == nil {
 		err := s.checkFiles(snapshotIndex())
@@ -39,8 +39,8 @@ func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
 
 // checkFiles returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a missing file.
 func (s *Store) checkFiles(index uint64) error {
-	s.segmentsMu.Lock()
-	defer s.segmentsMu.Unlock()
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
 	index = max(index, s.purgedBefore) // a newer snapshot may have replaced the caller's
 	return errors.Join(
 		s.checkSegments(index),
@@ -53,7 +53,7 @@ func (s *Store) checkFiles(index uint64) error {
 // checkSegments returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a log segment
 // that is missing. The remaining segments do not always reveal the loss, so checkSegments compares them with the
 // segments that earlier calls found. A copy does not replace a segment, because writes still go to the original.
-// The caller holds segmentsMu.
+// The caller holds filesMu.
 func (s *Store) checkSegments(index uint64) error {
 	names, err := listSegments(s.LogDir())
 	if err != nil {

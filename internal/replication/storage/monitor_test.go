@@ -179,12 +179,33 @@ func TestMonitorForgetsOldSegments(t *testing.T) {
 		s := monitor(t)
 		s.snapshotIndex.Store(s.writeNext().Index)
 		s.wantReport(false)
-		s.segmentsMu.Lock()
-		defer s.segmentsMu.Unlock()
+		s.filesMu.Lock()
+		defer s.filesMu.Unlock()
 		if n := len(s.seenSegments); n > 2 {
 			t.Errorf("the monitor remembers %d segments, want at most 2", n)
 		}
 	})
+}
+
+// A running member can record a new incarnation at any time.
+func TestMonitorIgnoresNewIncarnations(t *testing.T) {
+	d, _ := newTestDir(t, t.TempDir())
+	var done atomic.Bool
+	go func() {
+		defer done.Store(true)
+		for range 50 {
+			if _, err := d.NextIncarnation(0); err != nil {
+				t.Error(err)
+			}
+		}
+	}()
+	var err error
+	for !done.Load() {
+		err = errors.Join(err, d.checkFiles(1))
+	}
+	if err != nil {
+		t.Errorf("the checks returned %.200v, want no error", err)
+	}
 }
 
 func TestMonitorIgnoresJoiningMember(t *testing.T) {

@@ -22,6 +22,8 @@ func (s *Store) StartLog() handshake.StartLog {
 // NextIncarnation records a start on disk, and returns its incarnation. The incarnation is higher than seen, the
 // member's latest one in the replicated data. Call it after Load. An error wraps ErrDisk.
 func (s *Store) NextIncarnation(seen uint64) (uint64, error) {
+	s.filesMu.Lock() // checkFiles compares the file with s.starts
+	defer s.filesMu.Unlock()
 	next := s.StartLog().Restart(seen, time.Now(), rand.Uint64())
 	if err := writeJSON(s.startsPath(), next.Starts); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrDisk, err)
