@@ -18,6 +18,7 @@ func TestCommandsAreSafeInScripts(t *testing.T) {
 		`done < <(curl -sSiN`,                           // reads the status line
 		`curl -s -m 8 -o /dev/null -H 'Prefer: wait=5'`, // only waits, and the next request reports any error
 		`REVISION=$(pontoon get --json "$0" | jq`,       // the next line exits if the result is empty
+		`--tokens > "$admin"`,                           // writes a new file
 	}
 	requests := 0
 	for _, file := range filesForUsers(t) {
@@ -45,19 +46,27 @@ func TestScriptProblem(t *testing.T) {
 		{"a.sh", `curl $P/key > file && rm -f other`, needsFail},
 		{"a.sh", `curl -X PUT $P/key && rm file`, needsFail},
 		{"a.sh", `curl --fail-with-body -X PUT $P/key && rm file`, ""},
+		{"a.sh", `curl $P/key>file`, needsFail},
+		{"a.sh", `X=$( sudo curl $P/key )`, needsFail},
+		{"a.sh", "X=`curl $P/key`", needsFail},
 		{"a.sh", `curl -so file $P/key`, needsFail},
-		{"a.sh", `until curl -s $P/readyz; do sleep 1; done`, needsFail},
+		{"a.sh", `until timeout 5 curl -s $P/readyz; do sleep 1; done`, needsFail},
 		{"a.sh", `ID=$(curl -f $P/key | sed 1d)`, hidesStatus},
 		{"a.sh", "curl -f $P/key |\n  jq . |\n  curl -f -d @- $Q", hidesStatus},
 		{"a.sh", `etcdctl get a | jq . > file`, hidesStatus},
-		{"a.sh", `pontoon backup - | gzip > a.tmp && mv a.tmp a.gz`, hidesStatus},
-		{"a.sh", `curl -f -H 'Accept: application/x-ndjson' $P/v1/kv -o backup`, replacesBackup},
-		{"a.sh", `pontoon backup - > a.tmp; mv a.tmp a`, replacesBackup},
-		{"a.sh", `(umask 077; pontoon backup - > a.tmp) && mv a.tmp a`, ""},
+		{"a.sh", `pontoon backup - | psql`, hidesStatus},
+		{"a.sh", `pontoon backup - | gzip > a.tmp && mv a.tmp a.gz`, unverified},
+		{"a.sh", `curl -f -H 'Accept: application/x-ndjson' $P/v1/kv -o a.tmp && mv a.tmp a`, unverified},
+		{"a.sh", `pontoon --endpoints $P backup --stale - > a`, replacesFile},
+		{"a.sh", `pontoon backup - | tee a | pontoon verify -`, replacesFile},
+		{"a.sh", `pontoon token create web > web.token`, replacesFile},
+		{"a.sh", `curl -f -H 'Accept: application/x-ndjson' $P/v1/kv -o backup`, replacesFile},
+		{"a.sh", `pontoon backup - > a.tmp; mv a.tmp a`, replacesFile},
+		{"a.sh", `(umask 077; pontoon backup - > a.tmp) && pontoon verify a.tmp && mv a.tmp a`, ""},
 		{"a.md", "Use `curl --retry`, or wait.", needsFail},
 		{"a.md", "| `curl $P` | a table |", ""},
-		{"a.md", "```sh\npontoon backup - > a\n```", replacesBackup},
-		{"a.go", `Example: "  pontoon ls\n  pontoon backup - > a",`, replacesBackup},
+		{"a.md", "```sh\npontoon backup - > a\n```", replacesFile},
+		{"a.go", `Example: "  pontoon ls\n  pontoon backup - > a",`, replacesFile},
 		{"a.js", `const option = plain ? '' : ' -o FILE';`, needsFail},
 	} {
 		got := ""
@@ -71,17 +80,20 @@ func TestScriptProblem(t *testing.T) {
 }
 
 const (
-	needsFail      = "curl exits with status 0 after an error response; add -f"
-	hidesStatus    = "the pipeline hides a failed request; save the response first, and continue with &&"
-	replacesBackup = "a failure replaces the earlier backup; write NAME.tmp, and rename it after &&"
+	needsFail    = "curl exits with status 0 after an error response; add -f"
+	hidesStatus  = "the pipeline hides a failed request; save the response first, and continue with &&"
+	replacesFile = "a failure replaces the earlier file; write NAME.tmp, and rename it after &&"
+	unverified   = "the backup may be incomplete; check its last line before you rename it"
 )
 
 var (
-	request     = regexp.MustCompile(`\b(curl |etcdctl |pontoon [a-z])`)
+	request     = regexp.MustCompile(`\b(curl |etcdctl |pontoon (--[a-z-]+ )?[a-zA-Z0-9$])`)
 	quoted      = regexp.MustCompile(`'[^']*'|"[^"]*"`)
 	pipeline    = regexp.MustCompile(`^(.*?)(&&|\|\||[;)]|$)`)
-	captures    = regexp.MustCompile(`([$<]\(|\b(if|while|until) (! )?)$`) // matches the text before the request
-	savesOutput = regexp.MustCompile(` (1?>|-[a-zA-Z]*[oO]\b|--output|--remote-name)`)
+	captures    = regexp.MustCompile("([$<]\\(|=`|\\b(if|while|until) )[\\w !]*$") // matches the text before the request
+	backup      = regexp.MustCompile(`^pontoon [^|&;]*\bbackup\b[^|&;]* - |application/x-ndjson`)
+	newSecret   = regexp.MustCompile(`^pontoon token (create|update) `)
+	savesOutput = regexp.MustCompile(`[^2]>|\| *tee | (-[a-zA-Z]*[oO]\b|--output|--remote-name)`)
 	failFlag    = regexp.MustCompile(` (-[a-zA-Z]*f[a-zA-Z]*|--fail)( |$)`)
 	writesTemp  = regexp.MustCompile(`\.tmp\)? +&&`)
 	discards    = strings.NewReplacer(" -o /dev/null", "", " > /dev/null", "", " >/dev/null", "")
@@ -113,9 +125,13 @@ func requestProblem(before, text string) string {
 		return needsFail
 	}
 
-	isBackup := strings.HasPrefix(text, "pontoon backup - ") || strings.Contains(text, "application/x-ndjson")
-	if isBackup && isSaved && !writesTemp.MatchString(unquoted) {
-		return replacesBackup
+	isBackup := backup.MatchString(text)
+	isVerified := strings.Contains(text, " verify ") || strings.Contains(text, `"end"`)
+	if isSaved && (isBackup || newSecret.MatchString(text)) && !writesTemp.MatchString(unquoted) {
+		return replacesFile
+	}
+	if isSaved && isBackup && !isVerified {
+		return unverified
 	}
 
 	// A pipeline has the exit status of its last command. grep fails on empty input, and pontoon verify fails on
