@@ -213,8 +213,13 @@ func TestEtcdExportAdvice(t *testing.T) {
 		{"interrupted", func(m *memberFiles) { m.create("alone") }, 1, "a crash interrupted"},
 		{"etcd is unlocked", func(m *memberFiles) { m.create("../snap/db") }, 1, "both etcd and Pontoon"},
 		{"not swapped", func(m *memberFiles) {
-			m.must(os.Remove(filepath.Join(m.disk.Dir, "starts")))
+			for _, name := range []string{"starts", "wal", "synced"} { // the swap creates them when it completes
+				m.must(os.RemoveAll(filepath.Join(m.disk.Dir, name)))
+			}
 		}, 1, "only etcd's data"},
+		{"deleted file", func(m *memberFiles) {
+			m.must(os.Remove(filepath.Join(m.disk.Dir, "starts")))
+		}, 0, "has lost data, so it does not count"},
 		{"unreadable", func(m *memberFiles) {
 			starts := filepath.Join(m.disk.Dir, "starts")
 			m.must(errors.Join(os.Remove(starts), os.Symlink("starts", starts)))
