@@ -335,3 +335,16 @@ func TestDeletedLockFile(t *testing.T) {
 	s.Start(1)
 	s.Procs[1].Get("color", "blue")
 }
+
+// A member also runs on a file system that cannot lock directories. The file LOCK then keeps other processes out.
+func TestWithoutDirectoryLocks(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "strace")
+	s := harness.StartCluster(t, 1)
+	for _, errno := range []string{"EBADF", "EINVAL", "EOPNOTSUPP"} {
+		s.Procs[1].Stop()
+		const strace = `exec strace -D -f --seccomp-bpf -qq -o /dev/null -e trace=flock -e inject=flock:error=%s "$@"`
+		s.SpawnInShell(1, fmt.Sprintf(strace, errno)).WaitReady()
+	}
+	harness.Run(t, s.Command(1)).WantFailure(1, "is in use by process")
+}

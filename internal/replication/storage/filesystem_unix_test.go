@@ -3,10 +3,14 @@
 package storage
 
 import (
+	"errors"
+	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 )
 
 // A disk is full if it is running out of inodes, unless its file system does not count them.
@@ -49,5 +53,16 @@ func TestContains(t *testing.T) {
 		if got := d.Contains(dir); got != want {
 			t.Errorf("Contains(%q) returned %t, want %t", dir, got, want)
 		}
+	}
+}
+
+// On systems without open file description locks, a member locks LOCK with flock. A reader must notice that lock, too.
+func TestSharedLockNoticesFlock(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), lockFile))
+	must(t, err)
+	defer f.Close()
+	must(t, syscall.Flock(int(f.Fd()), syscall.LOCK_EX))
+	if _, err := tryLockShared(f.Name()); !errors.Is(err, fileutil.ErrLocked) {
+		t.Errorf("tryLockShared returned %v, want %v", err, fileutil.ErrLocked)
 	}
 }

@@ -63,3 +63,13 @@ func describeFiles(t *testing.T, dir string) map[string]string {
 	}
 	return files
 }
+
+// A damaged format file is reported, not replaced, because the data may be in another format.
+func TestDamagedFormatIsKept(t *testing.T) {
+	d, _ := newTestDir(t, t.TempDir())
+	d.mustClose(t)
+	must(t, os.WriteFile(filepath.Join(d.Dir, formatFile), []byte("13 00000000\n"), 0o600))
+	if _, err := openTestDir(t, d.Dir).Load(); !errors.Is(err, ErrDamaged) {
+		t.Errorf("Load returned %v, want %v", err, ErrDamaged)
+	}
+}

@@ -549,3 +549,18 @@ func TestCloseTwice(t *testing.T) {
 		t.Errorf("closing %s after the store returned %v, want os.ErrClosed", mark.Name(), err)
 	}
 }
+
+// Any one of several files identifies a member's directory. Those that an operator does not create take precedence.
+func TestStatMemberFile(t *testing.T) {
+	d, _ := newTestDir(t, t.TempDir())
+	d.mustClose(t)
+	for _, want := range []string{"synced", "wal", lockFile, formatFile} {
+		if info, err := StatMemberFile(d.Dir); err != nil || info.Name() != want {
+			t.Fatalf("StatMemberFile returned %v, %v; want the file %s", info, err, want)
+		}
+		must(t, os.RemoveAll(filepath.Join(d.Dir, want)))
+	}
+	if _, err := StatMemberFile(d.Dir); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("without these files, StatMemberFile returned %v, want %v", err, fs.ErrNotExist)
+	}
+}
