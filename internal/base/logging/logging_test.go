@@ -14,6 +14,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
+
+	"pontoon/internal/testing/poll"
 )
 
 func newPipe(t *testing.T) (r, w *os.File) {
@@ -27,13 +29,22 @@ func newPipe(t *testing.T) (r, w *os.File) {
 }
 
 // stalled returns a log whose output nothing reads, after 3 MiB of lines. The buffer holds 1 MiB.
-func stalled(t *testing.T) (*Log, *os.File, int) {
+func stalled(t *testing.T) (*Log, io.Reader, int) {
 	t.Helper()
-	r, w := newPipe(t)
+	r, w := io.Pipe() // it has no buffer, so the first line blocks the output
+	t.Cleanup(func() { r.Close() })
 	log := newLog(w, "json", zap.InfoLevel, 7)
 	const lines = 3000
 	for i := range lines {
 		log.Info(strings.Repeat("x", 1000), zap.Int("i", i)) // the test hangs here if this blocks
+		if i == 0 {
+			// If the output took its first lines only after the buffer is full, later lines would fit again.
+			poll.Until(t, "the output to take the first line", func() bool {
+				log.lines.mu.Lock()
+				defer log.lines.mu.Unlock()
+				return len(log.lines.mu.waiting) == 0
+			})
+		}
 	}
 	return log, r, lines
 }
