@@ -235,8 +235,11 @@ func TestMessagesArrive(t *testing.T) {
 	if got := <-b.node.files; got != size {
 		t.Errorf("%d bytes of a snapshot arrived, want %d", got, size)
 	}
-	a.RemovePeer(2)
-	if err := <-a.sendSnapshot(snapMessage(2, size)); err != errUnknownPeer {
+
+	// Member 2 could become a peer again at any time, by connecting.
+	a.AddPeer(3, unreachableURL)
+	a.RemovePeer(3)
+	if err := <-a.sendSnapshot(snapMessage(3, size)); err != errUnknownPeer {
 		t.Errorf("sending a snapshot to an unknown member returned %v, want %v", err, errUnknownPeer)
 	}
 }
