@@ -26,7 +26,7 @@ func TestCommandsAreSafeInScripts(t *testing.T) {
 			requests += len(request.FindAllString(command, -1))
 			isException := slices.ContainsFunc(exceptions, func(e string) bool { return strings.Contains(command, e) })
 			if problem := scriptProblem(command); problem != "" && !isException {
-				t.Errorf("%s: %s:\n%s", file, problem, command)
+				t.Errorf("%s has the command %q, want one that is safe in a script: %s", file, command, problem)
 			}
 		}
 	}
