@@ -35,7 +35,11 @@ func checkFormat(dir string) (isNew bool, err error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
 	case errors.Is(err, errBadFormat):
-		return false, nil // Load reports the damage
+		if hasOwnLockFile(dir) || ReadOwner(dir).MemberID != 0 {
+			return false, nil // Load reports the damage
+		}
+		return false, fmt.Errorf("%w: %s has an invalid format file, and nothing in it shows that it belongs to a member, "+
+			"so it was not changed; check --data-dir; %s", ErrRefused, dir, replaceHint)
 	case err != nil:
 		return false, dataDirError(dir, err)
 	case found == 0:
@@ -45,6 +49,12 @@ func checkFormat(dir string) (isNew bool, err error) {
 			"start this member with the version that wrote it, or choose another --data-dir", ErrRefused, dir, found, format)
 	}
 	return false, nil
+}
+
+// hasOwnLockFile reports whether recordHolder has written the file LOCK in dir. Other databases use the same name.
+func hasOwnLockFile(dir string) bool {
+	holder, _ := os.ReadFile(filepath.Join(dir, lockFile)) // a file that cannot be read proves nothing
+	return strings.HasPrefix(string(holder), "process ")
 }
 
 // missingFormatError explains how to restore the format file, whose content is the same for all releases.

@@ -19,6 +19,7 @@ func TestOtherFormatIsRefused(t *testing.T) {
 		"a lost log": {"synced", "x", "format is missing"},
 		"etcd's log": {"member/wal/0.wal", "x", "etcd's member directory"},
 		"etcd's db":  {"member/snap/db", "x", "etcd's member directory"},
+		"unrelated":  {formatFile, "text\n", "check --data-dir"},
 		"older":      {formatFile, addChecksum(strconv.Itoa(format - 1)), "the version that wrote it"},
 		"newer":      {formatFile, addChecksum(strconv.Itoa(format + 1)), "the version that wrote it"},
 	} {
@@ -66,10 +67,24 @@ func describeFiles(t *testing.T, dir string) map[string]string {
 
 // A damaged format file is reported, not replaced, because the data may be in another format.
 func TestDamagedFormatIsKept(t *testing.T) {
-	d, _ := newTestDir(t, t.TempDir())
-	d.mustClose(t)
-	must(t, os.WriteFile(filepath.Join(d.Dir, formatFile), []byte("13 00000000\n"), 0o600))
-	if _, err := openTestDir(t, d.Dir).Load(); !errors.Is(err, ErrDamaged) {
-		t.Errorf("Load returned %v, want %v", err, ErrDamaged)
+	for _, deleted := range []string{"", "LOCK wal", "LOCK synced", "wal synced"} {
+		d, _ := newTestDir(t, t.TempDir())
+		d.mustClose(t)
+		must(t, os.WriteFile(filepath.Join(d.Dir, formatFile), []byte("13 00000000\n"), 0o600))
+		for name := range strings.FieldsSeq(deleted) {
+			must(t, os.RemoveAll(filepath.Join(d.Dir, name)))
+		}
+		if _, err := openTestDir(t, d.Dir).Load(); !errors.Is(err, ErrDamaged) {
+			t.Errorf("after deleting %q, Load returned %v, want %v", deleted, err, ErrDamaged)
+		}
+	}
+}
+
+// Other databases also have a file named LOCK. It must not make pontoon recover open their directories.
+func TestLockOfAnotherProgram(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(dir, lockFile), nil, 0o600))
+	if _, err := StatMemberFile(dir); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("StatMemberFile returned %v, want %v", err, fs.ErrNotExist)
 	}
 }
