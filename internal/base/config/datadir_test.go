@@ -43,6 +43,13 @@ func TestDataDirLayouts(t *testing.T) {
 		wantUsageError(t, "etcd's settings and only "+names, err, "move them to")
 	}
 
+	_, err := Parse([]string{"etcd", "--data-dir", withFiles("snap", "db ../wal")}, nil)
+	wantUsageError(t, "etcd's member directory", err, "contains etcd's wal and snap")
+
+	if _, err := Parse([]string{"etcd", "--data-dir", withFiles("member/pontoon", "starts ../../format")}, nil); err != nil {
+		t.Errorf("with a stray format file next to member, Parse returned %v, want no error", err)
+	}
+
 	for _, name := range []string{"wal", "snap"} {
 		if _, err := Parse([]string{"etcd", "--data-dir", withFiles("", name)}, nil); err != nil {
 			t.Errorf("with etcd's settings and another program's %s, Parse returned %v, want no error", name, err)
