@@ -188,7 +188,7 @@ func (r *Reader) parseNext() (Line, error) {
 func (r *Reader) nextText() ([]byte, error) {
 	for {
 		text, err := r.lines.next()
-		r.joined = r.number == 0 && bytes.Contains(text, []byte(`}{"`))
+		r.joined = r.number == 0 && hasJoinedObjects(text)
 		if err == io.EOF {
 			return nil, err
 		}
@@ -204,6 +204,22 @@ func (r *Reader) nextText() ([]byte, error) {
 			return text, nil
 		}
 	}
+}
+
+// hasJoinedObjects reports whether one JSON object directly follows another in text, which may be invalid or truncated.
+func hasJoinedObjects(text []byte) bool {
+	inString := false
+	for i := 0; i < len(text); i++ {
+		switch {
+		case text[i] == '\\':
+			i++
+		case text[i] == '"':
+			inString = !inString
+		case !inString && bytes.HasPrefix(text[i:], []byte(`}{"`)):
+			return true
+		}
+	}
+	return false
 }
 
 // checkTrailer compares the counts in the trailer with the lines that were read.
