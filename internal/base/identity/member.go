@@ -13,8 +13,10 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"go.uber.org/zap"
+	"golang.org/x/net/idna"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
@@ -101,6 +103,15 @@ func hosts(c *config.Config) []string {
 	}
 	for i := range all {
 		all[i], _, _ = strings.Cut(all[i], "%") // the zone of an IPv6 address is valid only on this machine
+
+		// A certificate can contain only ASCII. Clients look for the Punycode form of any other name, if it has one.
+		if strings.ContainsFunc(all[i], func(r rune) bool { return r > unicode.MaxASCII }) {
+			ascii, err := idna.Lookup.ToASCII(all[i])
+			if err != nil {
+				ascii = ""
+			}
+			all[i] = ascii
+		}
 	}
 	slices.Sort(all)
 	return slices.DeleteFunc(slices.Compact(all), func(host string) bool { return host == "" })
