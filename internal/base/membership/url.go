@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // ClusterEntry is an entry of --cluster. The ID is its position in the list, starting at 1, unless the
@@ -62,11 +63,19 @@ func parseEntry(text string, position uint64) (ClusterEntry, error) {
 	if name, _, ok := strings.Cut(text, "="); ok {
 		return ClusterEntry{}, fmt.Errorf("entry %d: invalid member ID %q; it must be a number", position, name)
 	}
-	canonical, err := ParseURL(text)
+	canonical, err := ParsePeerURL(text)
 	if err != nil {
 		return ClusterEntry{}, fmt.Errorf("entry %d: %v", position, err)
 	}
 	return ClusterEntry{ID: id, URL: WithScheme("http", canonical)}, nil
+}
+
+// ParsePeerURL is like ParseURL, but rejects a host that is not ASCII, because a table with that host would be invalid.
+func ParsePeerURL(s string) (string, error) {
+	if strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII }) {
+		return "", fmt.Errorf("%q must contain only ASCII; use an IP address, or write the host name in Punycode", s)
+	}
+	return ParseURL(s)
 }
 
 // ParseURL parses a peer URL or a client URL, which has the form http://host:port or https://host:port, and returns it

@@ -40,6 +40,9 @@ func TestURLs(t *testing.T) {
 	if c, err := ParsePeers("http://127.0.0.1:46310,http://127.0.0.1:046310"); err == nil {
 		t.Errorf("a duplicate address was accepted: %v", c)
 	}
+	if _, err := ParsePeers("http://büro:80"); err == nil || !strings.Contains(err.Error(), "Punycode") {
+		t.Errorf("the error for a host that is not ASCII is %v, want one that suggests Punycode", err)
+	}
 	err := checkPeerURLs([]string{"http://LocalHost:80"})
 	if err == nil || !strings.Contains(err.Error(), "http://localhost:80") {
 		t.Errorf("the error does not contain the canonical URL: %v", err)

@@ -142,6 +142,9 @@ func (ca *CA) issue(uri *url.URL, hosts []string, now, until time.Time, usages .
 	if err != nil {
 		return nil, fmt.Errorf("certificate of %v: %w", uri, err)
 	}
+	if _, err := x509.ParseCertificate(der); err != nil { // CreateCertificate does not check the host of a URI
+		return nil, fmt.Errorf("%w; with a secret, --cluster-token must have the form of an ASCII host name", err)
+	}
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nil, err

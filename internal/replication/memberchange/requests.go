@@ -19,7 +19,7 @@ import (
 // AddLearner adds a member as a learner, which the leader promotes to voter when it has caught up: a voter without data
 // would only weaken the quorum. created is false if the member already exists.
 func (c *Changer) AddLearner(ctx context.Context, spec api.MemberAdd) (_ membership.Member, created bool, err error) {
-	url, err := membership.ParseURL(spec.PeerURL)
+	url, err := membership.ParsePeerURL(spec.PeerURL)
 	if err != nil {
 		return membership.Member{}, false, fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
 	}
@@ -47,7 +47,7 @@ func (c *Changer) RemoveMember(ctx context.Context, id uint64, force bool) error
 
 // UpdateMember changes the peer URL of a member.
 func (c *Changer) UpdateMember(ctx context.Context, id uint64, peerURL string) error {
-	url, err := membership.ParseURL(peerURL)
+	url, err := membership.ParsePeerURL(peerURL)
 	if err != nil {
 		return fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
 	}
