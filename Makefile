@@ -97,6 +97,7 @@ release-data: ## save a data directory of this version, which all later versions
 
 generate: ## update docs/*.gen.md, docs/performance.svg, and deploy/kubernetes.yaml, which needs helm
 	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy ./internal/frontend/httpapi -update
+	@command -v helm >/dev/null || { echo 'could not update deploy/kubernetes.yaml: install helm' >&2; exit 2; }
 
 pictures: ## update the screenshots in docs from a running demo; needs Chromium
 	go test -count=1 -tags long -run '^TestPictures$$' ./tests/console -console.pictures '$(CURDIR)/docs'
