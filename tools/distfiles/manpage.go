@@ -91,8 +91,12 @@ func manPage(name, summary, help string) (page string, commands []command) {
 			fmt.Fprintf(&b, ".SH %s\n.nf\n%s\n.fi\n", section, roff(text))
 		}
 	}
+	fmt.Fprintf(&b, ".SH SEE ALSO\n%s\n", roff(seeAlso))
 	return b.String(), commands
 }
+
+// seeAlso is the last section of each man page.
+const seeAlso = "Pages such as docs/runbook.md are in /usr/share/doc/pontoon, and in the source repository."
 
 // roff escapes a text, so that man shows it literally.
 func roff(text string) string {
