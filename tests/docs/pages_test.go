@@ -125,6 +125,19 @@ func TestRecipesInGo(t *testing.T) {
 	}
 }
 
+// The guides name the image and the packages of this version. The chart would not use an image with another tag.
+func TestGuidesNameThisVersion(t *testing.T) {
+	version := strings.Fields(harness.RunTool(t, pontoontest.Binary(t), "version"))[1]
+	versioned := regexp.MustCompile(`pontoon[:_-]\d+\.\d+\.\d+\S*`)
+	for _, file := range []string{"docs/helm.md", "docs/systemd.md", "deploy/Dockerfile"} {
+		for _, name := range versioned.FindAllString(harness.ReadFile(t, "../../"+file), -1) {
+			if !strings.Contains(name, version) {
+				t.Errorf("%s names %s, want version %s", file, name, version)
+			}
+		}
+	}
+}
+
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
 	"(?:docker|kubectl) .*$|^(?:curl|etcdctl|consul|cosign|helm|sha256sum|systemctl|useradd) .*$|" +
