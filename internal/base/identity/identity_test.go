@@ -123,8 +123,13 @@ func TestRenewal(t *testing.T) {
 	write(t, file, string(secret.New()))
 	id := open(t, Config{SecretFile: file})
 	first := id.current.Load().leaf
+	stored, err := os.Stat(id.pairFile())
+	must(t, err)
 	again, err := Open(id.Config)
 	must(t, err)
+	if after, err := os.Stat(id.pairFile()); err != nil || !os.SameFile(stored, after) {
+		t.Errorf("a restart replaced the stored certificate (error %v), want no write: the disk may be full", err)
+	}
 	if !again.current.Load().leaf.Equal(first) {
 		t.Error("a restart issued a new certificate")
 	}
@@ -136,12 +141,22 @@ func TestRenewal(t *testing.T) {
 	if id.current.Load().leaf.Equal(first) {
 		t.Error("not renewed after three quarters of its lifetime")
 	}
+	refresh(t, time.Now().Add(secret.Lifetime*3/4+reloadInterval), id)
 	if len(id.Changed) > 0 {
 		t.Error("connections are replaced immediately, although peers may not accept the new certificate yet")
 	}
 	refresh(t, first.NotAfter.Add(-time.Hour), id)
 	if len(id.Changed) == 0 {
-		t.Error("connections are not replaced before the former certificate expires")
+		t.Fatal("connections are not replaced before the former certificate expires")
+	}
+	<-id.Changed
+	refresh(t, first.NotAfter, id)
+	if len(id.Changed) > 0 {
+		t.Error("connections are replaced again by the next reload, want only once")
+	}
+	refresh(t, time.Now(), id)
+	if start := id.current.Load().leaf.NotBefore; start.After(time.Now()) {
+		t.Errorf("after the clock was set back, the certificate is valid from %v, want it to be valid now", start)
 	}
 	id.Hosts = append(id.Hosts, "new.example")
 	refresh(t, time.Now(), id)
@@ -198,6 +213,9 @@ func TestOwnCertificates(t *testing.T) {
 	}
 	if connect(addr, printer.PeerDialTLS()) == nil {
 		t.Error("another certificate of the authority was accepted")
+	}
+	if err := connect(peer(t, printer, nil), one.PeerDialTLS()); err != nil {
+		t.Errorf("an outgoing connection returned %v, want no error: the check applies only to the peer port", err)
 	}
 	before := one.current.Load().leaf
 	write(t, one.Key, "incomplete")
@@ -361,6 +379,7 @@ func TestCertificateBelongsToOneMember(t *testing.T) {
 		{"a client of a future release", own, []string{"pontoon://test/user/app"}, 1, nil, nil},
 		{"a machine", own, []string{"spiffe://company/kv"}, 2, nil, []uint64{2, 5}}, // 5 is not in the table yet
 		{"a machine, for servers and clients", own, nil, 2, []x509.ExtKeyUsage{server, client}, []uint64{2, 5}},
+		{"a machine, for any usage", own, nil, 2, []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, []uint64{2, 5}},
 		{"a machine, for clients only", own, nil, 2, []x509.ExtKeyUsage{client}, nil},
 		{"another machine", own, nil, 7, nil, nil},
 	} {
