@@ -3,6 +3,7 @@ package etcdsnap
 import (
 	"bytes"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,6 +26,17 @@ func TestInvalidPermissionsGrantNothing(t *testing.T) {
 	}
 	if grants, _ := s.Role("app"); len(grants) != 1 || grants[0] != (kv.Grant{Prefix: "a"}) {
 		t.Errorf("the role has the grants %+v", grants)
+	}
+}
+
+// Otherwise, the roles of an etcd user named anonymous would apply to every client without credentials.
+func TestReservedUserNamesAreRefused(t *testing.T) {
+	for _, name := range []string{kv.AnonymousName, kv.RolePrefix + "app"} {
+		user := &authpb.User{Name: []byte(name)}
+		_, err := Read(create(t, func(w *fixture) { w.add(userBucket, user.Name, user) }), Limits{})
+		if err == nil || !strings.Contains(err.Error(), "reserved") {
+			t.Errorf("with the user %q, Read returned %v, want an error about the reserved name", name, err)
+		}
 	}
 }
 
