@@ -157,6 +157,19 @@ func TestActions(t *testing.T) {
 	}
 }
 
+// Rows beyond the limit on open rows are still listed.
+func TestActionsInManyFolders(t *testing.T) {
+	var script []string
+	for i := range maxOpenRows + 1 {
+		script = append(script, fmt.Sprintf("0 al %d/key=", i))
+	}
+	l := newLog(newState(t, strings.Join(script, ";"), false))
+	actions, err := l.Actions(l.History.Revision(), len(script))
+	if err != nil || len(actions) != len(script) {
+		t.Errorf("Actions returned %d rows and error %v, want %d rows", len(actions), err, len(script))
+	}
+}
+
 func TestCandidates(t *testing.T) {
 	var routine string
 	for i := range 20 {

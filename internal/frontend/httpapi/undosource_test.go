@@ -48,6 +48,7 @@ func TestUndoFromBody(t *testing.T) {
 		{call: call, body: backup[:strings.Index(backup, `{"end"`)], status: 400, code: api.CodeIncomplete},
 		{call: call, body: backupOf("a/gone=1", "a/gone=2"), status: 400, text: "~must be ascending"},
 		{call: call, body: backupOf(`{"key":"a/gone","delete":true}`), status: 200, text: `~"put":0,`},
+		{call: call, body: backupOf(`{"key":"a/gone","value":"","lease":"7"}`), status: 200, text: `~"put":0,`},
 		{call: call + "&revision=1", body: backup, status: 400, code: api.CodeBadRequest},
 		{call: call, headers: "Idempotency-Key: k", body: backup, status: 400, code: api.CodeBadRequest},
 		{call: "GET /a/gone", status: 404},
