@@ -85,6 +85,12 @@ func TestWatchResumes(t *testing.T) {
 			wantError:   "revision_compacted",
 			wantQueries: []string{"", "from=8"},
 		},
+		"the stream ends before the changes since a revision": {
+			options:     &WatchOptions{From: 3},
+			responses:   []member{streamsAndEnds(), compacted},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"from=3", "from=3"},
+		},
 		"a member stops responding": {
 			responses:   []member{streamsAndWaits(change(9, "a")), streamsAndEnds(change(10, "b")), compacted},
 			wantChanges: []received{{revision: 9, keys: "a"}, {revision: 10, keys: "b"}},
