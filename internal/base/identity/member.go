@@ -227,9 +227,14 @@ func (id *Identity) CheckAsPeer(url string) error {
 	if err := current.verify(time.Now(), true); err != nil {
 		return err
 	}
-	if checkHosts(current.leaf, []membership.ClusterEntry{{URL: url}}) != nil {
+	return id.checkHost(current.leaf, url)
+}
+
+// checkHost returns an error unless cert is valid for a server at the host of url.
+func (id *Identity) checkHost(cert *x509.Certificate, url string) error {
+	if checkHosts(cert, []membership.ClusterEntry{{URL: url}}) != nil {
 		return fmt.Errorf("other members would reject the certificate in %s; use one that is valid for a server at %s",
-			id.Cert, membership.Host(url))
+			id.certFile(), membership.Host(url))
 	}
 	return nil
 }

@@ -114,10 +114,10 @@ func Func(r prometheus.Registerer, name string, value func() int64, help string)
 	}
 }
 
-// Certificates registers a gauge of when the first certificate of this member expires.
+// Certificates registers a gauge of when the first certificate on which this member depends expires.
 func Certificates(r prometheus.Registerer, expiry func() time.Time) {
 	Func(r, "certificate_end_timestamp_seconds", func() int64 { return expiry().Unix() },
-		"When the first certificate of this member expires, as a Unix time.")
+		"When the first certificate on which this member depends expires, including authorities, as a Unix time.")
 }
 
 // Backups registers a gauge of when the newest backup of this member was started, and a counter of failures.

@@ -1,0 +1,85 @@
+package identity
+
+import (
+	"bytes"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// expiryNotice is how long before its expiry a certificate counts as a problem.
+const expiryNotice = 5 * 24 * time.Hour
+
+// Ends returns when the first certificate on which these identities depend expires, which may be that of an authority.
+// At least one of the identities must not be nil.
+func Ends(ids ...*Identity) time.Time {
+	ids = slices.DeleteFunc(ids, func(id *Identity) bool { return id == nil })
+	return slices.MinFunc(ids, func(a, b *Identity) int { return a.expiry().Compare(b.expiry()) }).expiry()
+}
+
+func (id *Identity) expiry() time.Time { return firstExpiry(id.current.Load().needed) }
+
+// checkExpiry returns an error that names each needed certificate that should have been renewed by now. The notice is
+// shorter for a short-lived certificate, which tools renew when half or a third of its lifetime is left.
+func (id *Identity) checkExpiry(now time.Time) (err error) {
+	current := id.current.Load()
+	for _, cert := range current.needed {
+		lifetime := cert.NotAfter.Sub(cert.NotBefore)
+		if cert.NotAfter.Sub(now) >= min(expiryNotice, lifetime/6) {
+			continue
+		}
+		kind := "certificate"
+		file := id.certFile()
+		if cert != current.leaf {
+			kind = "authority"
+			if current.clientRoots[string(cert.Raw)] {
+				file = id.CA
+			}
+		}
+		until := cert.NotAfter.UTC().Format(time.RFC3339)
+		err = errors.Join(err, fmt.Errorf("the %s %q in %s is valid until %s", kind, cert.Subject, file, until))
+	}
+	return err
+}
+
+// neededCertificates returns the certificates whose expiry would end connections. These are the chain of the member's
+// own certificate and, unless that includes one of clientRoots, the last of those to expire: afterward, no client
+// certificate is valid. A member cannot tell whether its clients use the other authorities.
+func (p *certificates) neededCertificates(clientRoots []*x509.Certificate) []*x509.Certificate {
+	intermediates := slices.DeleteFunc(parseCertificates(p.pair), p.leaf.Equal)
+	chain := longestLivedChain(p.leaf, intermediates, parseCertificates(p.authorities))
+	if len(clientRoots) == 0 || slices.ContainsFunc(clientRoots, chain[len(chain)-1].Equal) {
+		return chain
+	}
+	return append(chain, slices.MaxFunc(clientRoots, compareExpiry))
+}
+
+// longestLivedChain returns cert and its issuers, up to a trusted authority or to the last issuer that is known. If
+// there are several such chains, it returns the one that stays valid longest. x509's Verify would return none after a
+// certificate has expired, or if only the clients know the root.
+func longestLivedChain(cert *x509.Certificate, intermediates, trusted []*x509.Certificate) []*x509.Certificate {
+	if slices.ContainsFunc(trusted, cert.Equal) {
+		return []*x509.Certificate{cert}
+	}
+	var best []*x509.Certificate
+	for _, issuer := range slices.Concat(trusted, intermediates) {
+		if !bytes.Equal(issuer.RawSubject, cert.RawIssuer) || cert.CheckSignatureFrom(issuer) != nil {
+			continue
+		}
+		others := slices.DeleteFunc(slices.Clone(intermediates), issuer.Equal) // a root is its own issuer
+		chain := longestLivedChain(issuer, others, trusted)
+		if best == nil || firstExpiry(chain).After(firstExpiry(best)) {
+			best = chain
+		}
+	}
+	return append([]*x509.Certificate{cert}, best...)
+}
+
+func compareExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+
+// firstExpiry returns when the first of certs expires. certs must not be empty.
+func firstExpiry(certs []*x509.Certificate) time.Time {
+	return slices.MinFunc(certs, compareExpiry).NotAfter
+}
