@@ -19,8 +19,8 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-// Idle members open no connections and send no DNS queries, although they ask for each other's status, and rafthttp
-// probes its peers every 4 s.
+// Except for MonitorConnections, idle members open no connections and send no DNS queries, although they ask for each
+// other's status, and rafthttp sends a request to each peer every 4 s.
 //
 // The test is not parallel: on a busy machine, the other tests can delay a call until it times out, which closes its
 // connection.
