@@ -65,3 +65,21 @@ func TestDeletedFiles(t *testing.T) {
 		})
 	}
 }
+
+// The runbook's commands end the report about permissions, and the member can then restart.
+func TestRepairDataDirectory(t *testing.T) {
+	t.Parallel()
+	s := newMachines(t, 3)
+	s.run("go build", "cat > pontoon.env")
+	s.replace(1, 2, 3)
+	s.awaitHealthy(s.block("pontoon status"))
+
+	const heading = "Repair the data directory"
+	s.runOn(2, "chmod -R 777 /var/lib/pontoon")
+	s.Procs[2].WaitForLog("the data directory has become unusable")
+	s.do(`pontoon status || true # → Impaired…every user of this machine…"` + heading + `"…`)
+	s.runOn(2, s.section("runbook", heading)[0])
+	s.awaitHealthy("pontoon status")
+	s.runOn(2, "systemctl restart pontoon")
+	s.awaitHealthy("pontoon status")
+}

@@ -122,6 +122,12 @@ func TestSecurityGuide(t *testing.T) {
 	s.do("export PONTOON_SERVER_CA=own.pem; pontoon get web/greeting # → hello")
 	s.runOnEach(s.section("security", "Accept certificates from your authority")[0])
 	s.do("curl --cacert own.pem --cert member.pem --key member.key https://10.0.0.1:9121/web/greeting # → hello")
+
+	s.follow("runbook", "A certificate is expiring")
+	s.do("cat renewed.pem own.pem > both.pem; install -m 0600 both.pem " + s.path(1, "etc/pontoon/own.pem"))
+	s.Procs[1].WaitForLog("new certificates are in use")
+	s.do("openssl x509 -in both.pem -noout -checkend 31536000 # → Certificate will not expire")
+	s.do("curl --cacert renewed.pem --cert member.pem --key member.key https://10.0.0.1:9121/web/greeting # → hello")
 }
 
 // rotateSecret follows the steps for rotating the secret, and waits for all members after each one.

@@ -14,12 +14,21 @@ import (
 // CheckWritable returns an error unless this process may write to the file or directory at path, or may create it in an
 // existing directory. It changes nothing.
 func CheckWritable(path string) error {
-	err := unix.Faccessat(unix.AT_FDCWD, path, unix.W_OK, unix.AT_EACCESS)
+	err := mayWrite(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = unix.Faccessat(unix.AT_FDCWD, filepath.Dir(filepath.Clean(path)), unix.W_OK, unix.AT_EACCESS)
+		err = mayWrite(filepath.Dir(filepath.Clean(path)))
 	}
 	if err != nil {
 		return fmt.Errorf("cannot write to %s: %w; check the path, its owner and its permissions", path, err)
 	}
 	return nil
+}
+
+// mayWrite asks twice, because each call can be wrong alone. Access ignores capabilities. Faccessat may only look at the
+// permission bits, and so miss an ACL or an immutable file.
+func mayWrite(path string) error {
+	if err := unix.Access(path, unix.W_OK); err != unix.EACCES {
+		return err
+	}
+	return unix.Faccessat(unix.AT_FDCWD, path, unix.W_OK, unix.AT_EACCESS)
 }

@@ -30,6 +30,11 @@ func InspectDataDir(dir string) error {
 	return checkDataDir(dir, func() *syscall.Stat_t { return &syscall.Stat_t{} })
 }
 
+// recheckDataDir is like CheckDataDir, but takes the owner and the permissions of a new file from created.
+func recheckDataDir(dir string, created fs.FileInfo) error {
+	return checkDataDir(dir, func() *syscall.Stat_t { return stat(created) })
+}
+
 func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 	info, err := os.Stat(dir)
 	if err != nil {

@@ -3,9 +3,12 @@ package identity
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"strings"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/host"
 	"pontoon/internal/base/shell"
 )
 
@@ -30,4 +33,24 @@ func OwnerWarning(b config.Behavior, err error) string {
 	return fmt.Sprintf("%s belongs to user %d, but the member runs as root, so that user can change the data, and "+
 		"overwrite any file through symbolic links; to prevent this, run the member as that user",
 		other.Path, other.Owner)
+}
+
+// CheckNextStart returns an error if the next start of a running member would refuse the owner or the permissions of
+// its data directory, or if one of ids, which may be nil, could not store a new certificate. It creates no files, and
+// ignores errors that may be temporary. created must describe a private file in the directory, as it was
+// when this process had just created it.
+func CheckNextStart(c *config.Config, created fs.FileInfo, ids ...*Identity) error {
+	err := recheckDataDir(c.FlagDataDir(), created)
+	if errors.Is(err, config.ErrUsage) && OwnerWarning(c.Behavior, err) == "" {
+		return errors.New(strings.TrimPrefix(err.Error(), config.ErrUsage.Error()+": "))
+	}
+	for _, id := range ids {
+		if id == nil {
+			continue
+		}
+		if err := host.CheckWritable(id.Dir); host.IsDenied(err) {
+			return err
+		}
+	}
+	return nil
 }

@@ -26,3 +26,13 @@ func dataEnd(f *os.File) (end int64) {
 		}
 	}
 }
+
+// isMountPoint reports whether a file system is mounted on dir. Before Linux 5.8, the result is always false. Device
+// numbers would miss a bind mount, and mistake a btrfs subvolume for a mount.
+func (*Store) isMountPoint(dir string) bool {
+	var st unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, dir, 0, 0, &st); err != nil {
+		return false
+	}
+	return st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+}

@@ -22,13 +22,17 @@ import (
 
 const lockFile = "LOCK"
 
-// lockForWriting takes both locks exclusively. It creates LOCK only if the directory is new or has the right format.
+// lockForWriting takes both locks exclusively. It creates LOCK only if the directory is new or has the right format
+// and layout.
 func (s *Store) lockForWriting() error {
 	if _, err := s.awaitLock(s.Dir, tryLockDirExclusive); err != nil {
 		return err
 	}
 	if _, err := checkFormat(s.Dir); err != nil {
 		return err
+	}
+	if err := s.checkLogDir(); err != nil {
+		return fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	lock, err := s.awaitLock(filepath.Join(s.Dir, lockFile), tryLockExclusive)
 	if err != nil {

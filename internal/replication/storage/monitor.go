@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -12,29 +13,74 @@ import (
 	"slices"
 	"time"
 
+	"pontoon/internal/base/host"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 )
 
 var filesTask = logging.Task{
-	Name:    "data files",
-	Message: "a file that the next start needs was deleted; this member's memory may hold the last copy of the data",
+	Name: "data files",
+	Message: "a file that the next start needs was deleted or emptied; " +
+		"this member's memory may hold the last copy of the data",
 	Hint: "do not restart the member; run pontoon backup FILE now, " +
 		`and then see "Recover from deleted files" in docs/runbook.md`,
 	Grace: 5 * time.Second, // a file may be missing for a moment, for example while an operator replaces it
 }
 
-// MonitorFiles runs until ctx ends, and reports the loss of any file that the next start needs. Nothing else would
-// notice, because writes to an open file still succeed, and the other files are only read at startup. snapshotIndex
-// returns the index of the latest snapshot, or 0 if the member has none yet.
-func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64) {
+var directoryTask = logging.Task{
+	Name:    "data directory",
+	Message: "the data directory has become unusable; this member may exit, or fail to restart",
+	Hint:    `fix this before you restart the member; see "Repair the data directory" in docs/runbook.md`,
+	Grace:   filesTask.Grace,
+}
+
+// MonitorFiles runs until ctx ends. It reports the loss of any file that the next start needs, and a directory that the
+// member could no longer use. Nothing else would notice, because writes to an open file still succeed, and the other
+// files are only read at startup.
+//
+// snapshotIndex returns the index of the latest snapshot, or 0 if the member has none yet. checkDir runs the caller's
+// own checks of the directory, and its errors are reported too.
+func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64, checkDir func() error) {
 	for ctx.Err() == nil {
-		err := s.checkFiles(snapshotIndex())
+		index := snapshotIndex()
+		err := s.checkFiles(index)
 		if err == nil || errors.Is(err, fs.ErrNotExist) { // other errors do not show whether the files exist
 			filesTask.Report(s.log, err)
 		}
+		directoryTask.Report(s.log, errors.Join(s.checkAccess(index), s.checkLogDir(), checkDir()))
 		wait.Sleep(ctx, 2*time.Second)
 	}
+}
+
+// checkAccess returns an error for the first file or directory that this process may no longer use as it needs to.
+func (s *Store) checkAccess(index uint64) error {
+	writable := []string{s.Dir, s.LogDir(), s.SnapshotDir(), filepath.Join(s.Dir, lockFile)}
+	segments, _ := listSegments(s.LogDir()) // opening the directory fails too
+	for _, name := range segments {
+		writable = append(writable, filepath.Join(s.LogDir(), name))
+	}
+	readOnly := []string{s.SnapshotPath(index), filepath.Join(s.Dir, formatFile), s.startsPath(), s.markPath()}
+
+	for _, path := range slices.Concat(writable, readOnly) {
+		err := checkReadable(path)
+		if err == nil && slices.Contains(writable, path) {
+			err = host.CheckWritable(path)
+		}
+		if host.IsDenied(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkReadable opens and closes a file or directory. That releases none of this process's locks, which belong to the
+// descriptors that took them: fileutil uses open file description locks on Linux, and flock elsewhere.
+func checkReadable(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return f.Close()
 }
 
 // checkFiles returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a missing file.
@@ -47,6 +93,7 @@ func (s *Store) checkFiles(index uint64) error {
 		s.checkSnapshot(index),
 		checkSmallFile(filepath.Join(s.Dir, formatFile), format),
 		checkSmallFile(s.startsPath(), s.starts),
+		checkNotEmptied(s.markPath()), // a start tolerates its loss
 	)
 }
 
@@ -78,17 +125,40 @@ func (s *Store) checkSegments(index uint64) error {
 			return fmt.Errorf("%s is a copy, and the original %w", path, fs.ErrNotExist)
 		}
 		s.seenSegments[name] = info
+		if err := checkNotEmptied(path); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// checkSnapshot returns an error that wraps fs.ErrNotExist if the snapshot at index is missing.
+// checkSnapshot returns an error that wraps fs.ErrNotExist if the snapshot at index is missing or was emptied.
 func (s *Store) checkSnapshot(index uint64) error {
 	if index == 0 {
 		return nil
 	}
-	_, err := os.Stat(s.SnapshotPath(index))
-	return err
+	if _, err := os.Stat(s.SnapshotPath(index)); err != nil {
+		return err
+	}
+	return checkNotEmptied(s.SnapshotPath(index))
+}
+
+// checkNotEmptied returns an error that wraps fs.ErrNotExist if the file at path is known to have been emptied. The size
+// does not show this, because the next write to an open file extends it again with zeros. No intact file starts with
+// eight zeros.
+func checkNotEmptied(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil // the other checks report this, if it matters
+	}
+	defer f.Close()
+	var start [8]byte
+	_, err = f.Read(start[:])
+	wasRead := err == nil || err == io.EOF
+	if wasRead && start == [8]byte{} {
+		return fmt.Errorf("%s was emptied, and the original %w", path, fs.ErrNotExist)
+	}
+	return nil
 }
 
 // checkSmallFile returns an error that wraps fs.ErrNotExist unless the file at path contains want. An empty file or an

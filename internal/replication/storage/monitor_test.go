@@ -3,12 +3,16 @@ package storage
 import (
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
@@ -35,12 +39,14 @@ func monitor(t *testing.T) *monitoredStore {
 		s.last++
 		s.mustSave(t, hardState(1, 0, s.last), crashEntry(s.last, 1))
 	}
-	go s.MonitorFiles(t.Context(), s.snapshotIndex.Load)
+	go s.MonitorFiles(t.Context(), s.snapshotIndex.Load, noProblem)
 	s.wantReport(false)
 	return s
 }
 
-// wantReport lets 30 seconds pass, and checks whether the store reports deleted files.
+func noProblem() error { return nil }
+
+// wantReport lets 30 seconds pass, and checks whether the store reports a problem.
 func (s *monitoredStore) wantReport(want bool) {
 	s.t.Helper()
 	time.Sleep(30 * time.Second)
@@ -119,6 +125,90 @@ func TestMonitorAgreesWithStart(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The monitor reports an emptied file if and only if the next start fails because of it, even if the member has
+// written to its log since.
+func TestMonitorReportsEmptiedFiles(t *testing.T) {
+	for _, row := range []struct {
+		pattern    string
+		writeAfter bool
+		want       bool
+	}{
+		{"wal/*.wal", false, true},
+		{"wal/*.wal", true, true},
+		{"snap/*", true, true},
+		{"synced", false, true},
+		{"synced", true, false},
+		{lockFile, false, false},
+		{"wal/*.tmp", false, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			d, _ := newTestDir(t, t.TempDir())
+			synctest.Wait() // for the allocation of the next segment
+			paths, err := filepath.Glob(filepath.Join(d.Dir, row.pattern))
+			must(t, err)
+			must(t, os.Truncate(paths[0], 0))
+			if row.writeAfter {
+				d.mustSave(t, hardState(1, 0, 2), entry(2, 1))
+			}
+			report := d.checkFiles(1)
+			d.mustClose(t)
+			_, startErr := openTestDir(t, d.Dir).Load()
+			if errors.Is(report, fs.ErrNotExist) != row.want || (startErr != nil) != row.want {
+				t.Errorf("%+v: the monitor reports %v, and the start returns %v", row, report, startErr)
+			}
+		})
+	}
+}
+
+// The monitor opens files that the member has locked. Closing them must not release the locks.
+func TestMonitorKeepsLocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := monitor(t)
+		for _, path := range []string{s.segment(2), filepath.Join(s.Dir, lockFile)} {
+			if _, err := tryLockExclusive(path); !errors.Is(err, fileutil.ErrLocked) {
+				t.Errorf("locking %s returned %v, want %v", path, err, fileutil.ErrLocked)
+			}
+		}
+	})
+}
+
+// A link in place of the log is reported, and the next start refuses it without changing anything, even if its disk is
+// not mounted. A link in place of the snapshots is accepted.
+func TestLinkedDirectories(t *testing.T) {
+	for _, row := range []struct {
+		name     string
+		dangling bool
+		refused  bool
+	}{{"wal", false, true}, {"wal", true, true}, {"snap", false, false}} {
+		synctest.Test(t, func(t *testing.T) {
+			s := monitor(t)
+			link := filepath.Join(s.Dir, row.name)
+			target := filepath.Join(t.TempDir(), "disk")
+			must(t, os.Rename(link, target))
+			must(t, os.Symlink(target, link))
+			s.wantReport(row.refused)
+			s.mustClose(t)
+			if row.dangling {
+				must(t, os.RemoveAll(target))
+			}
+
+			before := describeFiles(t, s.Dir)
+			next, err := Open(s.Dir, 1, quietLog)
+			if !row.refused {
+				must(t, err)
+				next.mustClose(t)
+				return
+			}
+			if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "mount it on the whole data directory") {
+				t.Errorf("%+v: Open returned %v, want a refusal with advice", row, err)
+			}
+			if after := describeFiles(t, s.Dir); !maps.Equal(after, before) {
+				t.Errorf("%+v: the directory changed from %q to %q, want no change", row, before, after)
+			}
+		})
+	}
 }
 
 // The report clears only when a small file has its original content again.
@@ -213,7 +303,7 @@ func TestMonitorIgnoresJoiningMember(t *testing.T) {
 		s := &monitoredStore{Store: openTestDir(t, t.TempDir()), t: t}
 		s.log = logging.TrackFailures(quietLog)
 		must(t, s.Bootstrap(1, threeMembers(), nil))
-		go s.MonitorFiles(t.Context(), s.snapshotIndex.Load)
+		go s.MonitorFiles(t.Context(), s.snapshotIndex.Load, noProblem)
 		s.wantReport(false)
 	})
 }

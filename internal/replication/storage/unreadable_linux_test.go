@@ -8,11 +8,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"go.uber.org/zap"
 
 	"golang.org/x/sys/unix"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/testing/disktest"
 )
 
@@ -51,6 +54,43 @@ func TestFilePermissionsAreNotDamage(t *testing.T) {
 		}
 		must(t, errors.Join(os.Chmod(filepath.Join(dir, name), 0o700), d.Close()))
 	}
+}
+
+// The monitor reports permissions that would stop the member, until they are restored, and accepts all others.
+func TestMonitorReportsPermissions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := newTestDir(t, t.TempDir())
+		d.log = logging.TrackFailures(quietLog)
+		go withoutPrivileges(func() error {
+			d.MonitorFiles(t.Context(), func() uint64 { return 1 }, noProblem)
+			return nil
+		})
+		check := func(path string, mode os.FileMode, want bool) {
+			t.Helper()
+			must(t, os.Chmod(path, mode))
+			time.Sleep(11 * time.Second)
+			synctest.Wait()
+			got := strings.Join(logging.Failures(d.log), "\n")
+			if (got != "") != want || strings.Contains(got, path) != want {
+				t.Errorf("with mode %o for %s, the problems are %q; want one that names the file: %t", mode, path, got, want)
+			}
+			must(t, os.Chmod(path, 0o700))
+		}
+
+		for _, dir := range []string{d.Dir, d.LogDir(), d.SnapshotDir()} {
+			for _, mode := range []os.FileMode{0o500, 0o300, 0o600} {
+				check(dir, mode, true)
+			}
+		}
+		for _, written := range []string{disktest.Segments(t, d.Dir)[0], filepath.Join(d.Dir, lockFile)} {
+			check(written, 0o400, true)
+			check(written, 0o200, true)
+		}
+		for _, onlyRead := range []string{d.SnapshotPath(1), filepath.Join(d.Dir, formatFile), d.startsPath(), d.markPath()} {
+			check(onlyRead, 0o200, true)
+			check(onlyRead, 0o400, false)
+		}
+	})
 }
 
 // failReads makes reads of a file fail with EIO until restore is called. No memory is mapped at address 0, so that is
