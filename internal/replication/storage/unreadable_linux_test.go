@@ -103,6 +103,15 @@ func failReads(t *testing.T, path string) (restore func()) {
 	return func() { must(t, os.Rename(saved, path)) }
 }
 
+// A file that cannot be read is not reported as emptied.
+func TestMonitorIgnoresReadErrors(t *testing.T) {
+	d, _ := newTestDir(t, t.TempDir())
+	failReads(t, d.SnapshotPath(1))
+	if err := d.checkFiles(1); errors.Is(err, os.ErrNotExist) {
+		t.Errorf("checkFiles returned %v, want no report of a lost file", err)
+	}
+}
+
 // wantUnreadable checks that err reports a failed read, and says what to do.
 func wantUnreadable(t *testing.T, what string, err error) {
 	t.Helper()
