@@ -50,7 +50,15 @@ func (id *Identity) checkExpiry(now time.Time) (err error) {
 func (p *certificates) neededCertificates(clientRoots []*x509.Certificate) []*x509.Certificate {
 	intermediates := slices.DeleteFunc(parseCertificates(p.pair), p.leaf.Equal)
 	chain := longestLivedChain(p.leaf, intermediates, parseCertificates(p.authorities))
-	if len(clientRoots) == 0 || slices.ContainsFunc(clientRoots, chain[len(chain)-1].Equal) {
+	top := chain[len(chain)-1]
+	if slices.ContainsFunc(clientRoots, top.Equal) {
+		return chain
+	}
+	// The bundles of public authorities may end with an expired, cross-signed copy of a root that clients trust directly.
+	if len(chain) > 2 && time.Now().After(top.NotAfter) {
+		chain = chain[:len(chain)-1]
+	}
+	if len(clientRoots) == 0 {
 		return chain
 	}
 	return append(chain, slices.MaxFunc(clientRoots, compareExpiry))

@@ -233,8 +233,8 @@ func (id *Identity) CheckAsPeer(url string) error {
 // checkHost returns an error unless cert is valid for a server at the host of url.
 func (id *Identity) checkHost(cert *x509.Certificate, url string) error {
 	if checkHosts(cert, []membership.ClusterEntry{{URL: url}}) != nil {
-		return fmt.Errorf("other members would reject the certificate in %s; use one that is valid for a server at %s",
-			id.certFile(), membership.Host(url))
+		return fmt.Errorf("other members would reject the certificate in %s; "+
+			"use one that is valid for a server at %s and has the usage serverAuth", id.certFile(), membership.Host(url))
 	}
 	return nil
 }

@@ -48,7 +48,8 @@ func CheckNextStart(c *config.Config, created fs.FileInfo, ids ...*Identity) err
 		if id == nil {
 			continue
 		}
-		if err := host.CheckWritable(id.Dir); host.IsDenied(err) {
+		_, searchErr := os.Stat(id.pairFile())
+		if err := errors.Join(host.CheckWritable(id.Dir), searchErr); host.IsDenied(err) {
 			return err
 		}
 	}

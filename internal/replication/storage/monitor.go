@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -144,8 +145,8 @@ func (s *Store) checkSnapshot(index uint64) error {
 }
 
 // checkNotEmptied returns an error that wraps fs.ErrNotExist if the file at path is known to have been emptied. The size
-// does not show this, because the next write to an open file extends it again with zeros. No intact file starts with
-// eight zeros.
+// does not show this, because the next write to an open file extends it again with zeros, and echo leaves a line break.
+// No intact file starts with only such bytes.
 func checkNotEmptied(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -155,7 +156,7 @@ func checkNotEmptied(path string) error {
 	var start [8]byte
 	_, err = f.Read(start[:])
 	wasRead := err == nil || err == io.EOF
-	if wasRead && start == [8]byte{} {
+	if wasRead && len(bytes.Trim(start[:], "\x00\n ")) == 0 {
 		return fmt.Errorf("%s was emptied, and the original %w", path, fs.ErrNotExist)
 	}
 	return nil

@@ -132,23 +132,25 @@ func TestMonitorAgreesWithStart(t *testing.T) {
 func TestMonitorReportsEmptiedFiles(t *testing.T) {
 	for _, row := range []struct {
 		pattern    string
+		content    string
 		writeAfter bool
 		want       bool
 	}{
-		{"wal/*.wal", false, true},
-		{"wal/*.wal", true, true},
-		{"snap/*", true, true},
-		{"synced", false, true},
-		{"synced", true, false},
-		{lockFile, false, false},
-		{"wal/*.tmp", false, false},
+		{"wal/*.wal", "", false, true},
+		{"wal/*.wal", "", true, true},
+		{"wal/*.wal", "\n", true, true},
+		{"snap/*", "", true, true},
+		{"synced", "", false, true},
+		{"synced", "", true, false},
+		{lockFile, "", false, false},
+		{"wal/*.tmp", "", false, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			d, _ := newTestDir(t, t.TempDir())
 			synctest.Wait() // for the allocation of the next segment
 			paths, err := filepath.Glob(filepath.Join(d.Dir, row.pattern))
 			must(t, err)
-			must(t, os.Truncate(paths[0], 0))
+			must(t, os.WriteFile(paths[0], []byte(row.content), 0))
 			if row.writeAfter {
 				d.mustSave(t, hardState(1, 0, 2), entry(2, 1))
 			}

@@ -59,7 +59,8 @@ func (t *Transport) MonitorConnections(ctx context.Context) {
 func (t *Transport) duePeers() (due []*peer) {
 	t.forEachPeer(func(p *peer) {
 		isRunning := p.heard.Swap(false)
-		if isRunning && time.Since(time.Unix(0, p.connectedAt.Load())) >= probeInterval {
+		age := time.Since(time.Unix(0, p.connectedAt.Load())).Abs() // the clock may have been set back
+		if isRunning && age >= probeInterval {
 			due = append(due, p)
 		}
 	})
