@@ -3,7 +3,7 @@
 // A [Client] knows some members of a cluster, and switches to the next one when one fails. A
 // [Range] selects keys. A [Txn] changes several keys at one revision, or none. A [Lease] is renewed
 // automatically, and its keys are deleted when it expires. A [Lock] is held by one client at a time,
-// and has a fencing token that excludes previous holders, which may not have noticed their loss yet.
+// and has a fencing token that excludes previous holders, which may not know yet that they have lost the lock.
 //
 //	c, err := client.New(client.Options{Endpoints: []string{"10.0.0.1:9121", "10.0.0.2:9121", "10.0.0.3:9121"}})
 //	...

@@ -66,7 +66,7 @@ func TestDeletedFiles(t *testing.T) {
 	}
 }
 
-// The runbook's commands end the report about permissions, and the member can then restart.
+// The runbook's commands clear the report about permissions, and the member can then restart.
 func TestRepairDataDirectory(t *testing.T) {
 	t.Parallel()
 	s := newMachines(t, 3)

@@ -125,7 +125,7 @@ func TestRecipesInGo(t *testing.T) {
 	}
 }
 
-// The guides name the image and the packages of this version. The chart would not use an image with another tag.
+// The guides name this version's image and packages. The chart would not use an image with another tag.
 func TestGuidesNameThisVersion(t *testing.T) {
 	version := strings.Fields(harness.RunTool(t, pontoontest.Binary(t), "version"))[1]
 	versioned := regexp.MustCompile(`pontoon[:_-]\d+\.\d+\.\d+\S*`)

@@ -71,7 +71,7 @@ func (c *Config) locateData(dir string) (err error) {
 		return nil
 	}
 	marker := "format"
-	if c.DataDir != dir { // a stray format file contains no data, and must not stop a member that has some
+	if c.DataDir != dir { // a stray format file contains no data, and must not stop a member that has data
 		marker = "starts"
 	}
 	c.DataDir = inEtcdLayout(dir)
@@ -81,7 +81,7 @@ func (c *Config) locateData(dir string) (err error) {
 	if hasOwnLayout {
 		if isEtcds, _ := hasFile(dir, "snap/db"); isEtcds { // the directory is refused in either case
 			return usageError("%s contains etcd's wal and snap; if it is etcd's member directory, set --data-dir to its "+
-				"parent; if they are copies of those in %s, move them out of the data directory", dir, c.EtcdDir)
+				"parent; if wal and snap were copied from %s, move them out of the data directory", dir, c.EtcdDir)
 		}
 		return usageError("%s contains the files of a member that was started with Pontoon's flags; "+
 			"to use them with etcd's settings, stop the member and move them to %s", dir, c.DataDir)

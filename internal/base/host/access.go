@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// IsDenied reports whether a call has failed for lack of permission, or because the file system is read-only. Unlike
-// other errors, these last until an operator acts.
+// IsDenied reports whether err is caused by missing permissions or a read-only file system. Unlike other errors, these
+// persist until an operator acts.
 func IsDenied(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
 }

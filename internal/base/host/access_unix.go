@@ -24,8 +24,8 @@ func CheckWritable(path string) error {
 	return nil
 }
 
-// mayWrite asks twice, because each call can be wrong alone. Access ignores capabilities. Faccessat may only look at the
-// permission bits, and so miss an ACL or an immutable file.
+// mayWrite uses two system calls, because either one alone can be wrong. Access ignores capabilities. Faccessat may
+// check only the permission bits, and so miss an ACL or an immutable file.
 func mayWrite(path string) error {
 	if err := unix.Access(path, unix.W_OK); err != unix.EACCES {
 		return err

@@ -12,8 +12,8 @@ import (
 // expiryNotice is how long before its expiry a certificate counts as a problem.
 const expiryNotice = 5 * 24 * time.Hour
 
-// Ends returns when the first certificate on which these identities depend expires, which may be that of an authority.
-// At least one of the identities must not be nil.
+// Ends returns the earliest expiry time of the certificates that these identities depend on, including authorities. At
+// least one of the identities must not be nil.
 func Ends(ids ...*Identity) time.Time {
 	ids = slices.DeleteFunc(ids, func(id *Identity) bool { return id == nil })
 	return slices.MinFunc(ids, func(a, b *Identity) int { return a.expiry().Compare(b.expiry()) }).expiry()
@@ -44,9 +44,10 @@ func (id *Identity) checkExpiry(now time.Time) (err error) {
 	return err
 }
 
-// neededCertificates returns the certificates whose expiry would end connections. These are the chain of the member's
-// own certificate and, unless that includes one of clientRoots, the last of those to expire: afterward, no client
-// certificate is valid. A member cannot tell whether its clients use the other authorities.
+// neededCertificates returns the certificates whose expiry would end connections. They include the member's own
+// certificate chain. If that chain contains none of clientRoots, they also include the client root that expires last,
+// because no client certificate is valid after that. A member cannot tell whether its clients use the other
+// authorities.
 func (p *certificates) neededCertificates(clientRoots []*x509.Certificate) []*x509.Certificate {
 	intermediates := slices.DeleteFunc(parseCertificates(p.pair), p.leaf.Equal)
 	chain := longestLivedChain(p.leaf, intermediates, parseCertificates(p.authorities))
@@ -54,7 +55,7 @@ func (p *certificates) neededCertificates(clientRoots []*x509.Certificate) []*x5
 	if slices.ContainsFunc(clientRoots, top.Equal) {
 		return chain
 	}
-	// The bundles of public authorities may end with an expired, cross-signed copy of a root that clients trust directly.
+	// A public authority's bundle may end with an expired, cross-signed copy of a root that clients trust directly.
 	if len(chain) > 2 && time.Now().After(top.NotAfter) {
 		chain = chain[:len(chain)-1]
 	}
@@ -64,7 +65,7 @@ func (p *certificates) neededCertificates(clientRoots []*x509.Certificate) []*x5
 	return append(chain, slices.MaxFunc(clientRoots, compareExpiry))
 }
 
-// longestLivedChain returns cert and its issuers, up to a trusted authority or to the last issuer that is known. If
+// longestLivedChain returns cert and its issuers, up to a trusted authority or to the last known issuer. If
 // there are several such chains, it returns the one that stays valid longest. x509's Verify would return none after a
 // certificate has expired, or if only the clients know the root.
 func longestLivedChain(cert *x509.Certificate, intermediates, trusted []*x509.Certificate) []*x509.Certificate {
@@ -87,7 +88,7 @@ func longestLivedChain(cert *x509.Certificate, intermediates, trusted []*x509.Ce
 
 func compareExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 
-// firstExpiry returns when the first of certs expires. certs must not be empty.
+// firstExpiry returns the earliest expiry time of certs. certs must not be empty.
 func firstExpiry(certs []*x509.Certificate) time.Time {
 	return slices.MinFunc(certs, compareExpiry).NotAfter
 }

@@ -35,8 +35,8 @@ type testCert struct {
 	key ed25519.PrivateKey
 }
 
-// certify returns a certificate with the given time left. It is valid for the host name, and can issue other
-// certificates. The name determines the key; a suffix such as #2 selects another key. Without an issuer, the
+// certify returns a certificate with the given time left. It is valid for the host with the given name, and can issue
+// other certificates. The name determines the key; a suffix such as #2 selects another key. Without an issuer, the
 // certificate is self-signed.
 func certify(t *testing.T, name string, left time.Duration, issuer *testCert, usages ...x509.ExtKeyUsage) *testCert {
 	t.Helper()
@@ -148,7 +148,7 @@ func TestExpiryOfAuthorities(t *testing.T) {
 	}
 }
 
-// A member keeps its peer certificate if, and only if, that one works and the new one would not.
+// A member keeps its peer certificate if and only if that certificate works and the new one would not.
 func TestReplacementOfPeerCertificate(t *testing.T) {
 	root := certify(t, "root", year, nil)
 	current := certify(t, "kv1", day, root)
@@ -198,7 +198,7 @@ func TestReconnectBeforeIntermediateExpires(t *testing.T) {
 	refresh(t, time.Now(), id)
 	refresh(t, time.Now().Add(2*day), id)
 	if len(id.Changed) == 0 {
-		t.Error("a day before the former intermediate expires, Changed has no value; want a request to reconnect")
+		t.Error("a day before the old intermediate expires, Changed has no value; want a request to reconnect")
 	}
 }
 

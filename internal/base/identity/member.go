@@ -234,7 +234,7 @@ func (id *Identity) CheckAsPeer(url string) error {
 func (id *Identity) checkHost(cert *x509.Certificate, url string) error {
 	if checkHosts(cert, []membership.ClusterEntry{{URL: url}}) != nil {
 		return fmt.Errorf("other members would reject the certificate in %s; "+
-			"use one that is valid for a server at %s and has the usage serverAuth", id.certFile(), membership.Host(url))
+			"use one that is valid for a server at %s and has the serverAuth usage", id.certFile(), membership.Host(url))
 	}
 	return nil
 }

@@ -36,9 +36,9 @@ func OwnerWarning(b config.Behavior, err error) string {
 }
 
 // CheckNextStart returns an error if the next start of a running member would refuse the owner or the permissions of
-// its data directory, or if one of ids, which may be nil, could not store a new certificate. It creates no files, and
-// ignores errors that may be temporary. created must describe a private file in the directory, as it was
-// when this process had just created it.
+// its data directory, or if one of ids could not store a new certificate. It skips nil identities, creates no files,
+// and ignores errors that may be temporary. created must describe a private file in the directory, as it was right
+// after this process created it.
 func CheckNextStart(c *config.Config, created fs.FileInfo, ids ...*Identity) error {
 	err := recheckDataDir(c.FlagDataDir(), created)
 	if errors.Is(err, config.ErrUsage) && OwnerWarning(c.Behavior, err) == "" {

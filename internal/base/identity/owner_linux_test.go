@@ -8,7 +8,7 @@ import (
 	"pontoon/internal/base/config"
 )
 
-// A directory in which the member could not store its next certificate is reported. The directory of a process is
+// A directory in which the member could not store its next certificate is reported. A process's directory in /proc is
 // immutable, so even root cannot write to it.
 func TestUnwritableCertificateDirectory(t *testing.T) {
 	const immutable = "/proc/self"

@@ -13,7 +13,7 @@ import (
 	"pontoon/internal/base/config"
 )
 
-// A running member is told only about permissions that its next start would refuse.
+// A running member reports only permissions that its next start would refuse.
 func TestCheckNextStart(t *testing.T) {
 	for _, row := range []struct {
 		name         string

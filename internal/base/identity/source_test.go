@@ -145,7 +145,7 @@ func TestAuthorityIsWithdrawn(t *testing.T) {
 	}
 }
 
-// Otherwise, a truncated CA file would turn off the check of client certificates.
+// An empty CA file is refused, because truncating the file would otherwise turn off client certificate checks.
 func TestEmptyCAFileIsRefused(t *testing.T) {
 	files, _ := companyFiles(t)
 	id := open(t, Config{Certificate: files, NeedsClientCert: true})
@@ -233,7 +233,7 @@ func TestInspectCreatesNoFiles(t *testing.T) {
 	}
 	for _, host := range []string{"127.0.0.1", "fe80::7"} {
 		if err := peers.current.Load().leaf.VerifyHostname(host); err != nil {
-			t.Errorf("the check of the certificate for %s returned %v, want no error", host, err)
+			t.Errorf("the certificate check for %s returned %v, want no error", host, err)
 		}
 	}
 }

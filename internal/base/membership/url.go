@@ -70,7 +70,7 @@ func parseEntry(text string, position uint64) (ClusterEntry, error) {
 	return ClusterEntry{ID: id, URL: WithScheme("http", canonical)}, nil
 }
 
-// ParsePeerURL is like ParseURL, but rejects a host that is not ASCII, because a table with that host would be invalid.
+// ParsePeerURL is like ParseURL, but rejects a non-ASCII host, which would make the member table invalid.
 func ParsePeerURL(s string) (string, error) {
 	if strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII }) {
 		return "", fmt.Errorf("%q must contain only ASCII; use an IP address, or write the host name in Punycode", s)

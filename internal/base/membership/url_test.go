@@ -41,7 +41,7 @@ func TestURLs(t *testing.T) {
 		t.Errorf("a duplicate address was accepted: %v", c)
 	}
 	if _, err := ParsePeers("http://büro:80"); err == nil || !strings.Contains(err.Error(), "Punycode") {
-		t.Errorf("the error for a host that is not ASCII is %v, want one that suggests Punycode", err)
+		t.Errorf("the error for a non-ASCII host is %v, want one that suggests Punycode", err)
 	}
 	err := checkPeerURLs([]string{"http://LocalHost:80"})
 	if err == nil || !strings.Contains(err.Error(), "http://localhost:80") {

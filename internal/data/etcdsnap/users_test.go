@@ -29,7 +29,8 @@ func TestInvalidPermissionsGrantNothing(t *testing.T) {
 	}
 }
 
-// Otherwise, the roles of an etcd user named anonymous would apply to every client without credentials.
+// Reserved names are refused. Otherwise, the roles of an etcd user named anonymous would apply to every client without
+// credentials.
 func TestReservedUserNamesAreRefused(t *testing.T) {
 	for _, name := range []string{kv.AnonymousName, kv.RolePrefix + "app"} {
 		user := &authpb.User{Name: []byte(name)}

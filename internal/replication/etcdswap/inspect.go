@@ -35,7 +35,8 @@ func (d Dir) CheckLog() error {
 	}
 	return fmt.Errorf("there is no log in %s; if etcd uses --wal-dir, then on one member at a time, stop etcd, "+
 		"move the log's files there, and start etcd without that setting; to keep a separate disk, move the whole data "+
-		"directory to it and mount it on that directory, not on wal; if the log is lost, %s", d.path(logDir), replaceHint)
+		"directory to that disk and mount the disk on the data directory, not on wal; "+
+		"if the log is lost, %s", d.path(logDir), replaceHint)
 }
 
 // Sizes returns the sizes of etcd's database and log, in bytes.

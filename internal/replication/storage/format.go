@@ -38,7 +38,7 @@ func checkFormat(dir string) (isNew bool, err error) {
 		if hasOwnLockFile(dir) || ReadOwner(dir).MemberID != 0 {
 			return false, nil // Load reports the damage
 		}
-		return false, fmt.Errorf("%w: %s has an invalid format file, and nothing in it shows that it belongs to a member, "+
+		return false, fmt.Errorf("%w: %s has an invalid format file and does not appear to belong to a member, "+
 			"so it was not changed; check --data-dir; %s", ErrRefused, dir, replaceHint)
 	case err != nil:
 		return false, dataDirError(dir, err)

@@ -53,10 +53,10 @@ func (s *Store) MonitorFiles(ctx context.Context, snapshotIndex func() uint64, c
 	}
 }
 
-// checkAccess returns an error for the first file or directory that this process may no longer use as it needs to.
+// checkAccess returns an error for the first file or directory to which this process has lost the access that it needs.
 func (s *Store) checkAccess(index uint64) error {
 	writable := []string{s.Dir, s.LogDir(), s.SnapshotDir(), filepath.Join(s.Dir, lockFile)}
-	segments, _ := listSegments(s.LogDir()) // opening the directory fails too
+	segments, _ := listSegments(s.LogDir()) // if this fails, so does opening the directory below
 	for _, name := range segments {
 		writable = append(writable, filepath.Join(s.LogDir(), name))
 	}
@@ -94,7 +94,7 @@ func (s *Store) checkFiles(index uint64) error {
 		s.checkSnapshot(index),
 		checkSmallFile(filepath.Join(s.Dir, formatFile), format),
 		checkSmallFile(s.startsPath(), s.starts),
-		checkNotEmptied(s.markPath()), // a start tolerates its loss
+		checkNotEmptied(s.markPath()), // the member can start without this file
 	)
 }
 
@@ -144,9 +144,9 @@ func (s *Store) checkSnapshot(index uint64) error {
 	return checkNotEmptied(s.SnapshotPath(index))
 }
 
-// checkNotEmptied returns an error that wraps fs.ErrNotExist if the file at path is known to have been emptied. The size
-// does not show this, because the next write to an open file extends it again with zeros, and echo leaves a line break.
-// No intact file starts with only such bytes.
+// checkNotEmptied returns an error that wraps fs.ErrNotExist if the file at path is known to have been emptied. The
+// file size is not a reliable sign: the next write to an open file extends it again with zeros, and echo leaves a line
+// break. No intact file starts with only such bytes.
 func checkNotEmptied(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -17,16 +17,17 @@ import (
 )
 
 // Open connections outlast a wrong firewall rule, DNS record or certificate, so such a mistake stops the cluster only
-// when the members restart. A probe finds it earlier. It is a request on a new connection, and affects no other one.
+// when the members restart. A probe finds the mistake earlier. A probe is a request on a new connection, and does not
+// affect other connections.
 //
 // A peer is probed only if it has sent something since the previous round. A peer that is down or frozen sends nothing,
 // whereas a running one sends a heartbeat on each stream every 1.7 s. A new stream counts as a successful probe, so a
-// peer that keeps restarting is never due.
+// peer that keeps restarting is never due for a probe.
 
-// These constants determine that a fault is reported within 90 s, and that the report clears within 20 s of the repair.
+// These constants ensure that a fault is reported within 90 s, and that the report clears within 20 s of the repair.
 const (
 	probeInterval    = 30 * time.Second // since the last new connection to the peer
-	probePause       = 4 * time.Second  // between rounds; a probe that has failed is repeated in each round
+	probePause       = 4 * time.Second  // between rounds; a failed probe is repeated in each round
 	probeTimeout     = 10 * time.Second // for a whole probe
 	probeDialTimeout = 5 * time.Second  // longer than dialTimeout, because a snapshot may fill the queues of a slow link
 	probeGrace       = 35 * time.Second // in Kubernetes, DNS may return a pod's previous address for 30 s
@@ -34,7 +35,7 @@ const (
 
 var probeTask = logging.Task{
 	Name:    "new peer connections",
-	Message: "cannot open new connections to peers, although the open ones work",
+	Message: "cannot open new connections to peers, although existing connections still work",
 	Hint:    `do not restart any member; see "Members cannot reconnect" in docs/runbook.md`,
 	Grace:   probeGrace,
 }
@@ -91,7 +92,7 @@ func (t *Transport) probeURL(ctx context.Context, url string, id uint64) error {
 	info, err := client.query(ctx, call{method: http.MethodGet, url: url + InfoPath})
 	switch {
 	case err != nil && strings.HasSuffix(err.Error(), waitingForSnapshot):
-		return nil // a member has responded, but cannot say yet which one it is
+		return nil // a member has responded, but cannot identify itself yet
 	case err != nil:
 		return err
 	case info.Member != id || info.Members.ClusterID != uint64(t.ClusterID):
@@ -107,7 +108,7 @@ func (p *peer) observeStream(body io.ReadCloser) io.ReadCloser {
 	return streamBody{body, p}
 }
 
-// streamBody also sees the heartbeats of a stream, which rafthttp does not pass on.
+// streamBody records all data that arrives on a stream, including the heartbeats, which rafthttp does not pass on.
 type streamBody struct {
 	io.ReadCloser
 	peer *peer
