@@ -117,7 +117,7 @@ func Func(r prometheus.Registerer, name string, value func() int64, help string)
 // Certificates registers a gauge for the earliest expiry time of the certificates that this member depends on.
 func Certificates(r prometheus.Registerer, expiry func() time.Time) {
 	Func(r, "certificate_end_timestamp_seconds", func() int64 { return expiry().Unix() },
-		"When the first certificate on which this member depends expires, including authorities, as a Unix time.")
+		"The earliest expiry of the certificates and authorities that this member depends on, as a Unix time.")
 }
 
 // Backups registers a gauge of when the newest backup of this member was started, and a counter of failures.
