@@ -78,7 +78,7 @@ func (c *Changer) Change(ctx context.Context, change membership.TableChange) (ma
 		switch {
 		case err == nil, errors.Is(err, membership.ErrNoChange):
 			made = err == nil || mayBeMade
-			c.awaitChange(ctx)
+			c.awaitChange(ctx, change)
 			membership.ReportChange(ctx, made) // for the audit log
 			return made, nil
 		case errors.Is(err, errs.CommitTimeout):
@@ -109,7 +109,10 @@ func (c *Changer) Change(ctx context.Context, change membership.TableChange) (ma
 
 // awaitChange waits until this member has applied a change that the leader has made. The request succeeds even if this
 // wait fails.
-func (c *Changer) awaitChange(ctx context.Context) {
+func (c *Changer) awaitChange(ctx context.Context, change membership.TableChange) {
+	if change.Op == membership.OpRemove && change.Member.ID == c.o.Config.ID {
+		return // the leader no longer answers this member, which must respond before it closes its ports
+	}
 	if err := c.o.Node.CatchUp(ctx); err != nil {
 		c.o.Log.Debug("a membership change was made, but is not known here yet", zap.Error(err))
 	}

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
@@ -75,4 +77,33 @@ func TestPromotionIsRetried(t *testing.T) {
 			}
 		})
 	}
+}
+
+// removedMember is a Node that cannot catch up once its leader has responded.
+type removedMember struct{ scriptedLeader }
+
+func (m *removedMember) CatchUp(ctx context.Context) error {
+	if len(m.scriptedLeader) == 0 {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+// A member that removes itself responds at once, because it is about to close its ports.
+func TestSelfRemovalDoesNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var status consensus.RaftStatus
+		status.Lead = 2
+		var published wait.Value[consensus.RaftStatus]
+		published.Store(status)
+		node := &removedMember{scriptedLeader{nil}}
+		c := New(Options{Config: &config.Config{ID: 1}, Node: node, Raft: &published, Log: zap.NewNop()})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		start := time.Now()
+		err := c.RemoveMember(ctx, 1, false)
+		if took := time.Since(start); err != nil || took > 0 {
+			t.Errorf("the removal returned %v after %v, want it to succeed at once", err, took)
+		}
+	})
 }
