@@ -327,7 +327,7 @@ func (r *Result) code(c *codec.Coder) {
 	c.Bool(&r.Existed)
 	c.Bool(&r.Duplicate)
 	c.Bool(&r.Replayed)
-	c.Duration(&r.Window, MaxTTL)
+	c.Duration(&r.Window, maxTokenTTL)
 	codec.Number(c, &r.Deleted)
 	codeEntry(c, &r.Entry)
 	if codec.Present(c, &r.Lease) {

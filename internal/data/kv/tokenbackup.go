@@ -150,7 +150,7 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next clock
 	// advances.
 	left := min(max(saved.Expires-c.Wall, 1), saved.TTL.Milliseconds())
-	overlap := min(max(saved.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
+	overlap := min(max(saved.PreviousUntil-c.Wall, 0), maxTokenTTL.Milliseconds())
 
 	// A negative deadline is a remaining time, which starts to run at the next clock advance.
 	t := token{Token: saved.Token, deadline: -left, index: index}

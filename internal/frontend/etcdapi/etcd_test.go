@@ -300,7 +300,8 @@ func TestLeases(t *testing.T) {
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
 	ctx := t.Context()
-	for _, tt := range []struct{ asked, got int64 }{{0, 2}, {-5, 2}, {60, 60}, {maxTTL, 366 * 24 * 3600}} {
+	const year = 366 * 24 * 3600
+	for _, tt := range []struct{ asked, got int64 }{{0, 2}, {-5, 2}, {60, 60}, {10 * year, 10 * year}, {maxTTL, 100 * year}} {
 		if l, err := c.Grant(ctx, tt.asked); err != nil || l.TTL != tt.got {
 			t.Errorf("Grant with TTL %d returned %v and error %v, want TTL %d", tt.asked, l, err, tt.got)
 		}
@@ -332,8 +333,8 @@ func TestLeases(t *testing.T) {
 		t.Errorf("KeepAliveOnce returned %v and error %v, want TTL 10", r, err)
 	}
 	n.pass(9 * time.Second)
-	if r, err := c.Leases(ctx); err != nil || len(r.Leases) != 3 {
-		t.Errorf("Leases returned %v and error %v, want the 3 leases that have not expired", r, err)
+	if r, err := c.Leases(ctx); err != nil || len(r.Leases) != 4 {
+		t.Errorf("Leases returned %v and error %v, want the 4 leases that have not expired", r, err)
 	}
 	n.pass(2 * time.Second)
 	if r, err := c.TimeToLive(ctx, l.ID); err != nil || r.TTL != -1 {
