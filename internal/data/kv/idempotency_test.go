@@ -47,6 +47,7 @@ func TestIdempotencyReplays(t *testing.T) {
 			if want.Txn != nil && want.Txn.Ops != nil {
 				for i := range want.Txn.Ops {
 					want.Txn.Ops[i].Entry.Value = nil
+					want.Txn.Ops[i].Records = nil
 				}
 			}
 			if !reflect.DeepEqual(again, want) {

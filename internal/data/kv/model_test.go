@@ -156,6 +156,7 @@ func (m *model) once(c *Command) Result {
 		txn.Ops = slices.Clone(txn.Ops)
 		for i := range txn.Ops {
 			txn.Ops[i].Entry.Value = nil
+			txn.Ops[i].Records = nil
 		}
 		k.result.Txn = &txn
 	}
@@ -548,6 +549,9 @@ func (m *model) txnOp(o *TxnOp, wall int64, out *TxnResult) OpResult {
 		r.Entry = m.put(o.Key, value, ttl, lease, wall)
 		out.Put++
 	case OpDeleteRange:
+		for _, key := range m.keys(o.Span) {
+			r.Records = append(r.Records, record.New(new(m.entries[key])))
+		}
 		r.Deleted = m.deleteSpan(o.Span)
 		out.Deleted += r.Deleted
 	case OpGet:

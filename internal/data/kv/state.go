@@ -201,7 +201,7 @@ func (s *State) delete(c *Command, _ uint64) Result {
 
 // deleteRange deletes all keys of a span at one revision.
 func (s *State) deleteRange(c *Command, _ uint64) Result {
-	deleted := s.deleteSpan(c.Span)
+	deleted := int64(len(s.deleteSpan(c.Span)))
 	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Deleted: deleted}
 }
@@ -261,17 +261,17 @@ func (s *State) store(old *record.Entry, key string, value []byte, lease int64) 
 	return s.entry(r)
 }
 
-// deleteSpan deletes the keys of the span at the next revision and returns their number.
-func (s *State) deleteSpan(span record.Span) int64 {
-	var keys []string // collected first, because the tree must not change during a walk
+// deleteSpan deletes the keys of the span at the next revision and returns their records, in key order.
+func (s *State) deleteSpan(span record.Span) []record.Record {
+	var deleted []record.Record // collected first, because the tree must not change during a walk
 	s.items.walk(span, false, func(r record.Record) bool {
-		keys = append(keys, r.Key())
+		deleted = append(deleted, r)
 		return true
 	})
-	for _, key := range keys {
-		s.deleteKey(key)
+	for _, r := range deleted {
+		s.deleteKey(r.Key())
 	}
-	return int64(len(keys))
+	return deleted
 }
 
 // setRecord inserts or replaces the record of a key at the next revision.

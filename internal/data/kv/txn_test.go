@@ -175,6 +175,7 @@ func TestTxnResults(t *testing.T) {
 		TxnOp{Op: OpGet, Span: record.Span{Start: "d"}, KeysOnly: true},
 		TxnOp{Op: OpPut, Key: "b", CreateOnly: true},
 	))[0].Txn
+	a := record.Entry{Key: "a", Value: []byte("1"), CreateRevision: 1, ModRevision: 1, Version: 1}
 	b := record.Entry{Key: "b", Value: []byte("2"), CreateRevision: 2, ModRevision: 2, Version: 1}
 	c := record.Entry{Key: "c", Value: []byte("3"), CreateRevision: 3, ModRevision: 3, Version: 1}
 	d := record.Entry{Key: "d", Value: []byte("4"), CreateRevision: 4, ModRevision: 4, Version: 1}
@@ -182,7 +183,7 @@ func TestTxnResults(t *testing.T) {
 	bare.Value = nil
 	want := &TxnResult{Succeeded: true, Put: 1, Deleted: 1, Skipped: 1, Ops: []OpResult{
 		{Op: OpPut, Entry: d},
-		{Op: OpDeleteRange, Deleted: 1},
+		{Op: OpDeleteRange, Deleted: 1, Records: []record.Record{record.New(&a)}},
 		{Op: OpGet, Items: []record.Entry{b, c}, Count: 3},
 		{Op: OpGet, Items: []record.Entry{bare}, Count: 1},
 		{Op: OpPut, Existed: true, Skipped: true},

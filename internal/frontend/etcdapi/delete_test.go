@@ -1,0 +1,152 @@
+package etcdapi
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"pontoon/internal/data/history"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/fairshare"
+	"pontoon/internal/testing/poll"
+)
+
+// largeFolder is the number of keys that serveLargeFolder creates. A transaction cannot return so many.
+const largeFolder = kv.MaxTxnItems + 1
+
+func serveLargeFolder(t *testing.T) *testNode {
+	n := serve(t)
+	n.fill(t, largeFolder, 0)
+	return n
+}
+
+// deleteFolder deletes the keys of serveLargeFolder with prev_kv.
+func deleteFolder(t *testing.T, c *clientv3.Client) (*clientv3.DeleteResponse, error) {
+	return c.Delete(t.Context(), "0", clientv3.WithRange("a"), clientv3.WithPrevKV())
+}
+
+func (n *testNode) wantKeys(t *testing.T, want int) {
+	t.Helper()
+	if got := n.Clone().Len(); got != want {
+		t.Errorf("the store has %d keys, want %d", got, want)
+	}
+}
+
+// onSecondProposal calls f after a large delete has read its range, and before it is applied.
+func (n *testNode) onSecondProposal(f func()) {
+	proposals := 0
+	n.OnAccepted = func() {
+		proposals++
+		if proposals == 2 {
+			f()
+		}
+	}
+}
+
+// The response has exactly the deleted entries, although other clients write and use up the memory in the meantime,
+// and the history keeps nothing.
+func TestLargeDeleteWithPrevKV(t *testing.T) {
+	n := serveLargeFolder(t)
+	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: new(history.Limits)})
+	memory := n.server.limits.Memory
+	n.onSecondProposal(func() {
+		n.Apply(kv.Command{Op: kv.OpPut, Key: "0", Value: []byte("changed")}, kv.Command{Op: kv.OpPut, Key: "9new"})
+		memory.Responses.Force("", memory.Responses.Limit)
+		memory.Results.Force("", memory.Results.Limit)
+	})
+
+	resp, err := deleteFolder(t, n.dial(t, clientv3.Config{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if resp.Deleted != largeFolder+1 || len(resp.PrevKvs) != largeFolder+1 || resp.Header.Revision != 5 {
+		t.Fatalf("the response has %d deleted keys, %d entries and revision %d, want %d keys and entries, and revision 5",
+			resp.Deleted, len(resp.PrevKvs), resp.Header.Revision, largeFolder+1)
+	}
+	if first, last := resp.PrevKvs[0], resp.PrevKvs[largeFolder]; string(first.Value) != "changed" || string(last.Key) != "9new" {
+		t.Errorf("the entries go from %v to %v, want both concurrent writes", first, last)
+	}
+	n.wantKeys(t, 0)
+	poll.Until(t, "the memory to be released", func() bool {
+		return memory.Responses.Used() == memory.Responses.Limit && memory.Results.Used() == memory.Results.Limit
+	})
+}
+
+func TestLargeDeleteAsJSON(t *testing.T) {
+	n := serve(t)
+	value := strings.Repeat("v", kv.MaxTxnReadBytes/4)
+	n.put(t, "0", value, "1", value, "2", value, "3", value)
+	code, body := n.post(t, "/v3/kv/deleterange", "{\"key\":`0`,\"range_end\":`a`,\"prev_kv\":true}")
+	if entries := strings.Count(body, `"value"`); code != http.StatusOK || entries != 4 {
+		t.Errorf("the response has status %d and %d entries, want 200 and 4: %.200s", code, entries, body)
+	}
+	n.wantKeys(t, 0)
+}
+
+func TestTooLargeDeleteIsRefused(t *testing.T) {
+	n := serveLargeFolder(t)
+	n.server.limits.Memory.Responses.Limit = largeFolder*entryBytes/2 - 1
+	_, err := n.server.DeleteRange(directCall(t), parse[pb.DeleteRangeRequest](t, `key: "0" range_end: "a" prev_kv: true`))
+	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "nothing was deleted") {
+		t.Errorf("the delete returned %v, want an InvalidArgument that says that nothing was deleted", err)
+	}
+	n.wantKeys(t, largeFolder)
+}
+
+// A large delete waits for the memory of its response before it deletes anything.
+func TestLargeDeleteWaitsForMemory(t *testing.T) {
+	n := serveLargeFolder(t)
+	budget := &n.server.limits.Memory.Responses
+	budget.Force("", budget.Limit)
+	c := n.dial(t, clientv3.Config{})
+	ended := make(chan error, 1)
+	go func() { ended <- errorOf(deleteFolder(t, c)) }()
+	poll.Until(t, "the delete to wait or end", func() bool { return budget.WaitingClaims()+len(ended) > 0 })
+	n.wantKeys(t, largeFolder)
+
+	budget.Release("", budget.Limit)
+	if err := <-ended; err != nil {
+		t.Errorf("the delete returned %v, want it to succeed", err)
+	}
+	n.wantKeys(t, 0)
+}
+
+// The result may need the whole budget, so the refused transaction must not keep its part.
+func TestLargeDeleteWithLittleMemory(t *testing.T) {
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) {
+		l.Memory = fairshare.NewMemory(1 << 20)
+		l.MaxTimeout = poll.Timeout
+	})
+	n.fill(t, largeFolder, 0)
+	if _, err := deleteFolder(t, n.dial(t, clientv3.Config{})); err != nil {
+		t.Errorf("the delete returned %v, want it to succeed", err)
+	}
+}
+
+// A large delete needs the rights to read and to write when it is applied.
+func TestRightsForLargeDelete(t *testing.T) {
+	for name, left := range map[string]kv.Grant{"read": {}, "write": {Write: true, WriteOnly: true}} {
+		t.Run("only the right to "+name, func(t *testing.T) {
+			n := serveLargeFolder(t)
+			c := n.reader(t)
+			grant := func(g kv.Grant) {
+				n.Apply(kv.Command{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.GrantPermission, Role: "r", Grant: g}})
+			}
+			grant(kv.Grant{Write: true})
+			n.onSecondProposal(func() { grant(left) })
+			if _, err := deleteFolder(t, c); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+				t.Errorf("the delete returned %v, want %v", err, rpctypes.ErrPermissionDenied)
+			}
+			n.wantKeys(t, largeFolder)
+		})
+	}
+}
