@@ -126,7 +126,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		w.addChange(&e, false)
 	}
 	newValues := func(history.Event, int) (next, prev bool) { return true, false }
-	s.History().Scan(start+1, []record.Span{{}}, newValues, func(e history.Event) bool {
+	s.History().ScanByOperation(start+1, []record.Span{{}}, newValues, func(e history.Event) bool {
 		w.addChange(&e.Entry, e.Deleted)
 		return w.err == nil
 	})

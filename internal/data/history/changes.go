@@ -86,7 +86,18 @@ func (c Changes) Split() (puts, deletes Changes) {
 // Clone returns a copy that does not keep other revisions in memory.
 func (c Changes) Clone() Changes { return Changes{slices.Clone(c.events)} }
 
-// Events returns all events.
+// EventsByOperation returns all events, in the order of the operations that caused them.
+func (c Changes) EventsByOperation() iter.Seq[Event] {
+	return func(yield func(Event) bool) {
+		for i := range InOperationOrder(c.Len(), func(i int) uint32 { return c.events[i].order }) {
+			if !yield(c.events[i].event()) {
+				return
+			}
+		}
+	}
+}
+
+// Events returns all events, in key order.
 func (c Changes) Events() iter.Seq[Event] {
 	return func(yield func(Event) bool) {
 		for i := range c.events {

@@ -13,6 +13,7 @@ import (
 type Event struct {
 	Revision int64
 	Deleted  bool
+	Order    uint32       // sorting a revision's events by Order and then by key puts them in operation order
 	Entry    record.Entry // the stored entry; for a delete, only Key and ModRevision, which is Revision
 	Prev     record.Entry // the entry before the change; ModRevision is 0 if there was none
 }
@@ -30,6 +31,7 @@ type event struct {
 	revision   int64
 	prev, next record.Record // before and after the change
 	author     string        // see AuthorRoot
+	order      uint32        // see setOrder
 	hash       uint64        // result of checksum when the event was created
 }
 
@@ -37,12 +39,12 @@ func (e *event) key() string { return cmp.Or(e.next, e.prev).Key() }
 
 // size returns how many bytes the event occupies: its own memory, and the record that only it keeps
 // in memory.
-func (e *event) size() int64 { return 64 + int64(len(e.prev)) }
+func (e *event) size() int64 { return 72 + int64(len(e.prev)) }
 
 // checksum excludes next, because that is either prev of the key's following event, or the current
 // entry.
 func (e *event) checksum() uint64 {
-	return codec.Fold(e.prev.Hash(), uint64(e.revision), xxhash.Sum64String(e.author))
+	return codec.Fold(e.prev.Hash(), uint64(e.revision), uint64(e.order), xxhash.Sum64String(e.author))
 }
 
 // event converts e for clients.
@@ -50,7 +52,7 @@ func (e *event) event() Event {
 	prev := e.prev.Entry()
 	if e.next == record.None {
 		deleted := record.Entry{Key: prev.Key, ModRevision: e.revision}
-		return Event{Revision: e.revision, Deleted: true, Entry: deleted, Prev: prev}
+		return Event{Revision: e.revision, Deleted: true, Order: e.order, Entry: deleted, Prev: prev}
 	}
-	return Event{Revision: e.revision, Entry: e.next.Entry(), Prev: prev}
+	return Event{Revision: e.revision, Order: e.order, Entry: e.next.Entry(), Prev: prev}
 }

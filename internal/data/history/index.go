@@ -281,3 +281,10 @@ func onlyMatches[E any](events iter.Seq2[E, bool]) iter.Seq[E] {
 		}
 	}
 }
+
+// allFound returns all events in the result of a search, including those of other keys.
+func allFound[E any](events iter.Seq2[E, bool]) iter.Seq[E] {
+	return func(yield func(E) bool) {
+		events(func(e E, _ bool) bool { return yield(e) })
+	}
+}

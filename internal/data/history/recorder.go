@@ -33,13 +33,14 @@ func (r *Recorder) History(revision, data int64) History {
 	return History{contents: r.contents, revision: revision, data: data}
 }
 
-// Add adds a change to the next revision: next has replaced prev. One of them can be record.None.
+// Add adds a change to the next revision: next has replaced prev. One of them can be record.None. The order of the
+// calls is recorded (see Event.Order), so it must be the same on all replicas.
 func (r *Recorder) Add(prev, next record.Record) {
 	r.changes = append(r.changes, event{prev: prev, next: next})
 }
 
 // Finish turns the added changes into the events of a revision, and reports whether there were any changes. If a key
-// was changed several times, only the net effect remains. Revisions must increase.
+// was changed several times, only the net effect remains, in the place of the last change. Revisions must increase.
 func (r *Recorder) Finish(revision int64, author string) bool {
 	if len(r.changes) == 0 {
 		return false
@@ -47,6 +48,7 @@ func (r *Recorder) Finish(revision int64, author string) bool {
 
 	// The sort is stable, so the changes of each key remain in the order in which they were made.
 	if len(r.changes) > 1 {
+		setOrder(r.changes)
 		slices.SortStableFunc(r.changes, func(a, b event) int { return strings.Compare(a.key(), b.key()) })
 	}
 	for rest := r.changes; len(rest) > 0; {
@@ -77,6 +79,7 @@ func mergeFirstKey(changes []event) (merged event, rest []event) {
 	key := merged.key()
 	for len(rest) > 0 && rest[0].key() == key {
 		merged.next = rest[0].next
+		merged.order = rest[0].order
 		rest = rest[1:]
 	}
 	return merged, rest

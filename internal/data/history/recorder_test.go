@@ -14,16 +14,16 @@ import (
 func TestHistoryTrimsBySize(t *testing.T) {
 	s := newStore(DefaultLimits)
 	s.put("a", strings.Repeat("v", 100))
-	s.put("a", "") // its event counts 64 bytes and the previous record of 106 bytes
-	if s.size != 64+170 {
+	s.put("a", "") // its event counts 72 bytes and the previous record of 106 bytes
+	if s.size != 72+178 {
 		t.Errorf("%d bytes", s.size)
 	}
-	s.limits.Recent = 234
+	s.limits.Recent = 250
 	s.Archive(s.data)
 	if n := len(s.events); n != 2 {
 		t.Errorf("%d events at the limit", n)
 	}
-	s.limits.Recent = 233
+	s.limits.Recent = 249
 	s.Archive(s.data)
 	if n := len(s.events); n != 1 {
 		t.Errorf("%d events above the limit", n)

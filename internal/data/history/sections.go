@@ -25,6 +25,7 @@ type savedEvent struct {
 	revision int64
 	key      string
 	author   string
+	order    uint32
 	prev     record.Record // before the change
 }
 
@@ -32,6 +33,7 @@ func (e *savedEvent) code(c *codec.Coder) {
 	codec.Number(c, &e.revision)
 	c.String(&e.key)
 	c.String(&e.author)
+	codec.Number(c, &e.order)
 	prev := e.prev.Bytes()
 	c.Bytes(&prev)
 	if c.Decoding() && len(prev) > 0 {

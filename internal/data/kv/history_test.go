@@ -14,7 +14,7 @@ import (
 
 func TestHistoryTrimsWholeRevisions(t *testing.T) {
 	s := NewState()
-	apply(t, s, limitHistory(0, 200))                   // three events
+	apply(t, s, limitHistory(0, 224))                   // three events
 	apply(t, s, put("a", "1"), put("b", "1"))           // revisions 1, 2
 	apply(t, s, then(opPut("a", "2"), opPut("c", "2"))) // revision 3: four events, so revision 1 is dropped
 	apply(t, s, put("d", "1"))                          // revision 4: four events again, revision 2 is dropped
@@ -113,7 +113,7 @@ func TestBeforeDrop(t *testing.T) {
 		next = h.Revision() + 1
 	}
 	s.BeforeDrop(read)
-	apply(t, s, limitHistory(0, 200))                                                 // three events
+	apply(t, s, limitHistory(0, 224))                                                 // three events
 	apply(t, s, put("a", ""), put("b", ""), put("c", ""), put("d", ""), put("e", "")) // revisions 1 to 5
 	apply(t, s, Command{Op: OpDeleteRange}, put("a", ""))                             // 6 exceeds the limit alone
 	apply(t, s, put("b", ""), dropThrough(7), Command{Op: OpEraseHistory})
@@ -206,7 +206,7 @@ func TestViewErrors(t *testing.T) {
 	if v, err := s.View(0); err != nil || v.Revision() != 0 || v.Count(record.Span{}) != 0 {
 		t.Errorf("empty: %v", err)
 	}
-	apply(t, s, limitHistory(0, 150)) // two events
+	apply(t, s, limitHistory(0, 166)) // two events
 	apply(t, s, put("a", "1"), put("a", "2"), put("a", "3"), put("a", "4"))
 	for revision, want := range map[int64]error{-1: ErrCompacted, 1: ErrCompacted, 2: nil, 3: nil, 4: nil, 5: ErrFuture} {
 		v, err := s.View(revision)

@@ -25,14 +25,14 @@ func TestHistoryBounds(t *testing.T) {
 	for i := range 1000 {
 		b.Commands = append(b.Commands, put(fmt.Sprint(i), ""))
 	}
-	for range history.MaxRecentBytes/64/1000 + 1 {
+	for range history.MaxRecentBytes/72/1000 + 1 {
 		s.Apply(s.Applied()+1, &b, nil)
 	}
 	check(t, s)
 	h := s.History()
 	recent := 0
 	h.Events(h.Released()+1, func(e history.Event) bool {
-		recent += 64 + len(record.New(&e.Prev))
+		recent += 72 + len(record.New(&e.Prev))
 		return true
 	})
 	if recent > history.MaxRecentBytes || recent < history.MaxRecentBytes-100 || h.Compacted() != 0 {

@@ -26,6 +26,7 @@ type model struct {
 	leases    map[int64]modelLease
 	lastLease int64
 
+	changed   []string        // the keys that were put or deleted since the last revision, in that order
 	events    []history.Event // all events, including compacted ones
 	compacted int64
 	oldest    int64 // the revision of the latest compaction by a client
@@ -281,12 +282,14 @@ func (m *model) put(key string, value []byte, ttl time.Duration, lease, wall int
 		e.CreateRevision, e.Version = old.CreateRevision, old.Version+1
 	}
 	m.entries[e.Key] = e
+	m.changed = append(m.changed, e.Key)
 	return m.show(e)
 }
 
 func (m *model) deleteSpan(span record.Span) (n int64) {
 	for _, key := range m.keys(span) {
 		delete(m.entries, key)
+		m.changed = append(m.changed, key)
 		n++
 	}
 	return n
@@ -306,19 +309,35 @@ func (m *model) commit(before map[string]record.Entry) {
 	all := maps.Clone(before)
 	maps.Copy(all, m.entries)
 	next := m.revision + 1
+	orders := m.takeOrders()
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		old := before[key]
 		now, exists := m.entries[key]
 		if !exists {
 			deleted := record.Entry{Key: key, ModRevision: next}
-			m.events = append(m.events, history.Event{Revision: next, Deleted: true, Entry: deleted, Prev: old})
+			m.events = append(m.events, history.Event{Revision: next, Deleted: true, Order: orders[key], Entry: deleted, Prev: old})
 		} else if now.ModRevision == next {
-			m.events = append(m.events, history.Event{Revision: next, Entry: now, Prev: old})
+			m.events = append(m.events, history.Event{Revision: next, Order: orders[key], Entry: now, Prev: old})
 		} else {
 			continue
 		}
 		m.revision = next
 	}
+}
+
+// takeOrders implements the rule: the order of an event is how often the changed keys had stopped ascending at the last
+// change of its key.
+func (m *model) takeOrders() map[string]uint32 {
+	orders := map[string]uint32{}
+	var order uint32
+	for i, key := range m.changed {
+		if i > 0 && key <= m.changed[i-1] {
+			order++
+		}
+		orders[key] = order
+	}
+	m.changed = nil
+	return orders
 }
 
 func (m *model) grant(ttl time.Duration, wall int64, own bool) int64 {
@@ -405,7 +424,7 @@ func (m *model) trim() {
 				continue
 			}
 			oldest = cmp.Or(oldest, e.Revision)
-			size += 64
+			size += 72
 			if p := e.Prev; p.ModRevision != 0 {
 				size += len(record.New(&p))
 			}
@@ -659,10 +678,11 @@ func eventText(e history.Event) string {
 	all := struct {
 		Revision    int64
 		Deleted     bool
+		Order       uint32
 		Entry, Prev record.Entry
 	}(e)
-	return fmt.Sprintf("%d deleted %t %s before %s\n",
-		all.Revision, all.Deleted, entryText(all.Entry), entryText(all.Prev))
+	return fmt.Sprintf("%d order %d deleted %t %s before %s\n",
+		all.Revision, all.Order, all.Deleted, entryText(all.Entry), entryText(all.Prev))
 }
 
 // text returns everything that must be the same in a state and its model.

@@ -24,7 +24,7 @@ func between(start, end string) record.Span { return record.Span{Start: start, E
 const unlimited = 1 << 40
 
 // limitHistory returns the command that sets the limits of the history. With a total of 0, it keeps only the recent
-// events. An event counts as 64 bytes, plus its previous record.
+// events. An event counts as 72 bytes, plus its previous record.
 func limitHistory(total, recent int64) Command {
 	return Command{Op: OpLimitHistory, Limits: &history.Limits{Total: total, Block: recent, Recent: recent}}
 }

@@ -10,7 +10,7 @@ import (
 
 // A single command can delete a million keys. Such a revision exceeds the limit of the watchers' queues. Watchers that
 // keep up still receive it: all messages share its compact form, which needs only the memory of the deleted entries and
-// 64 bytes for each of them. If the history drops a revision before it is published, Keep receives it.
+// 72 bytes for each of them. If the history drops a revision before it is published, Keep receives it.
 
 const (
 	maxKept  = 4 // histories that wait for the publisher; each has at most one command that exceeds its limits

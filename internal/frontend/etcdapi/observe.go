@@ -114,7 +114,7 @@ func (s *Server) observeLeader(ctx context.Context, candidates record.Span, out 
 	for err == nil {
 		var batch [1]watch.Message
 		n, st := watcher.Take(batch[:])
-		for e := range watch.Events(batch[:n]...) {
+		for e := range watch.EventsByOperation(batch[:n]...) {
 			switch {
 			case e.Revision <= after, err != nil:
 			case e.Deleted:

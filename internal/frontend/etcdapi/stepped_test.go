@@ -75,14 +75,14 @@ func TestCanceledWatchIsNotKept(t *testing.T) {
 
 // A watch gets only the events that it selects, both from its queue and from the history.
 func TestWatchFilters(t *testing.T) {
-	for options, events := range map[string]string{
-		`key: "a"`:                            "0@5 put a=3:3 delete a=:5",
-		`key: "a" filters: NOPUT`:             "0@5 delete a=:5",
-		`key: "a" filters: NODELETE`:          "0@5 put a=3:3",
-		`key: "a" filters: [NOPUT, NODELETE]`: "",
-		`key: "a" filters: [NODELETE, NOPUT]`: "",
-		`key: "b" range_end: "c"`:             "0@5 put b=4:4",
-		``:                                    "0@5 put \x00=2:2", // an empty key means the lowest key
+	for options, want := range map[string]struct{ live, replayed string }{
+		`key: "a"`:                            {"0@3 put a=3:3; 0@5 delete a=:5", "0@5 put a=3:3 delete a=:5"},
+		`key: "a" filters: NOPUT`:             {"0@5 delete a=:5", "0@5 delete a=:5"},
+		`key: "a" filters: NODELETE`:          {"0@3 put a=3:3", "0@5 put a=3:3"},
+		`key: "a" filters: [NOPUT, NODELETE]`: {},
+		`key: "a" filters: [NODELETE, NOPUT]`: {},
+		`key: "b" range_end: "c"`:             {"0@4 put b=4:4", "0@5 put b=4:4"},
+		``:                                    {"0@2 put \x00=2:2", "0@5 put \x00=2:2"}, // an empty key means the lowest key
 	} {
 		n := serve(t)
 		live, late := n.steppedWatch(directCall(t), t), n.steppedWatch(directCall(t), t)
@@ -90,9 +90,9 @@ func TestWatchFilters(t *testing.T) {
 		live.want("0@1 created")
 		n.put(t, "\x00", "2", "a", "3", "b", "4")
 		n.do(t, kv.Command{Op: kv.OpDelete, Key: "a"})
-		live.want(events)
+		live.want(want.live)
 		late.open(options + " start_revision: 2")
-		late.want(strings.TrimSuffix("0@5 created; "+events, "; "))
+		late.want(strings.TrimSuffix("0@5 created; "+want.replayed, "; "))
 	}
 }
 
@@ -110,6 +110,66 @@ func TestWatchEmptiesQueue(t *testing.T) {
 	}
 }
 
+// A watch gets each revision in its own message, whose header has that revision, until too many are waiting.
+func TestOneRevisionPerMessage(t *testing.T) {
+	for name, tt := range map[string]struct {
+		puts, valueBytes, merged int
+	}{
+		"as many as may wait":           {puts: 128},
+		"one more":                      {puts: 129, merged: queuedPerTurn},
+		"more bytes than a queue holds": {puts: 60, valueBytes: 60 << 10},
+	} {
+		n := serve(t)
+		w := n.steppedWatch(directCall(t), t)
+		w.open(`key: "a"`)
+		w.want("0@1 created")
+		value := strings.Repeat("v", tt.valueBytes)
+		var want []string
+		merged := ""
+		for i := range tt.puts {
+			n.put(t, "a", value, "unwatched", "")
+			revision := 2 + 2*i
+			merged += fmt.Sprintf(" put a=:%d", revision)
+			if i+1 >= tt.merged {
+				want = append(want, fmt.Sprintf("0@%d%s", revision, merged))
+				merged = ""
+			}
+		}
+		if got := strings.ReplaceAll(w.drain(), "v", ""); got != strings.Join(want, "; ") {
+			t.Errorf("%s: the watch received\n%s\nwant\n%s", name, got, strings.Join(want, "; "))
+		}
+	}
+}
+
+// A watch that is far behind catches up with merged messages, even after its queue has overflowed.
+func TestDroppedWatchIsMerged(t *testing.T) {
+	n := serve(t)
+	n.Hub.SetQueue(1, 1<<20)
+	w := n.steppedWatch(directCall(t), t)
+	w.open(`key: "a"`)
+	w.want("0@1 created")
+	for range 200 {
+		n.put(t, "a", "")
+	}
+	if got := strings.Count(w.drain(), "@"); got != 2 {
+		t.Errorf("the watch received %d messages, want one from its queue and one from the history", got)
+	}
+}
+
+// The response to a progress request follows the waiting events, although each of them needs a message.
+func TestProgressAfterWaitingEvents(t *testing.T) {
+	n := serve(t)
+	w := n.steppedWatch(directCall(t), t)
+	w.open(`key: "a"`)
+	for range maxUnmerged {
+		n.put(t, "a", "")
+	}
+	w.request("progress_request {}")
+	if got, want := w.drain(), "0@129 put a=:129; -1@129"; !strings.HasSuffix(got, want) {
+		t.Errorf("the watch received %s, want it to end with %s", got, want)
+	}
+}
+
 // A new watch gets every change after the revision in its first message, even one that is compacted before it is sent.
 func TestNewWatchMissesNothing(t *testing.T) {
 	n := serve(t)
@@ -118,7 +178,7 @@ func TestNewWatchMissesNothing(t *testing.T) {
 	w.open(`key: "a"`)
 	n.put(t, "a", "3", "a", "4")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
-	w.want("0@2 created", "0@4 put a=3:3 put a=4:4") // no progress notification, because none was requested
+	w.want("0@2 created", "0@3 put a=3:3", "0@4 put a=4:4") // no progress notification, because none was requested
 }
 
 // A replay is split into fragments only where a message would be too large. No fragment is empty.

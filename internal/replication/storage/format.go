@@ -17,7 +17,7 @@ import (
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. It must not change after the first release; see
 // docs/decisions/levels.md.
-const format = 12
+const format = 13
 
 const formatFile = "format"
 

@@ -19,7 +19,7 @@ func TestSmallFilesGolden(t *testing.T) {
 	must(t, d.Bootstrap(1, table, kv.NewClusterState()))
 	d.mustRetire(t)
 	for name, want := range map[string]string{
-		"format":  `12 7355c460`,
+		"format":  `13 813e4763`,
 		"starts":  `[{"Incarnation":0,"Writes":0}] 05e04589`,
 		"retired": `{"cluster_id":"18364758544493064721","member_id":"1","flag_id":"2","reason":"lost"} f3795b02`,
 	} {

@@ -1,14 +1,12 @@
 package differences
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -173,7 +171,7 @@ func (all messages) add(r *pb.WatchResponse) {
 	}
 }
 
-// fields returns the fields of all messages. The events of one revision can have any order.
+// fields returns the fields of all messages.
 func (all messages) fields(s *server) (fields []string) {
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		name := fmt.Sprintf("watch[%d]", id)
@@ -185,9 +183,6 @@ func (all messages) fields(s *server) (fields []string) {
 		if !slices.IsSortedFunc(events, byRevision) {
 			fields = append(fields, name+" has events in the wrong order")
 		}
-		slices.SortStableFunc(events, func(a, b *mvccpb.Event) int {
-			return cmp.Or(byRevision(a, b), strings.Compare(string(a.Kv.Key), string(b.Kv.Key)))
-		})
 		for i, e := range netEffect(events) {
 			fields = append(fields, s.messageFields(fmt.Sprintf("%s.event[%d]", name, i), e)...)
 		}
@@ -197,18 +192,24 @@ func (all messages) fields(s *server) (fields []string) {
 
 // netEffect reduces the events of each key at each revision to the last one, or to none if the key exists neither
 // before nor after that revision. This is an accepted difference: etcd has an event for each put and each delete of a
-// transaction, whereas Pontoon has at most one per key. The events must be sorted by revision and key.
+// transaction, whereas Pontoon has at most one per key.
 func netEffect(events []*mvccpb.Event) (net []*mvccpb.Event) {
-	for len(events) > 0 {
-		first := events[0]
-		last := first
-		for len(events) > 0 && events[0].Kv.ModRevision == first.Kv.ModRevision && bytes.Equal(events[0].Kv.Key, first.Kv.Key) {
-			last = events[0]
-			events = events[1:]
-		}
-		isTransient := first.Kv.Version == 1 && last.Type == mvccpb.Event_DELETE
-		if !isTransient {
-			net = append(net, last)
+	type change struct {
+		revision int64
+		key      string
+	}
+	first := map[change]*mvccpb.Event{}
+	last := map[change]*mvccpb.Event{}
+	for _, e := range events {
+		c := change{e.Kv.ModRevision, string(e.Kv.Key)}
+		first[c] = cmp.Or(first[c], e)
+		last[c] = e
+	}
+	for _, e := range events {
+		c := change{e.Kv.ModRevision, string(e.Kv.Key)}
+		isTransient := first[c].Kv.Version == 1 && e.Type == mvccpb.Event_DELETE
+		if e == last[c] && !isTransient {
+			net = append(net, e)
 		}
 	}
 	return net

@@ -1,0 +1,119 @@
+package history
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"pontoon/internal/data/record"
+)
+
+// The events of a revision are stored in key order, on which watchers, indexes and snapshots rely. But etcd's API
+// promises them in the order of the transaction's operations (etcd's documentation, "API guarantees"). So each event
+// has an Order: the number of times that the keys of the revision had stopped ascending when its change was made.
+// Sorting by Order, and then by key, restores the order of the changes.
+//
+// Order is zero if the changes were made in key order, as they are by a put, a delete of a range or the end of a lease.
+// A transaction increases it at most once per operation.
+
+// setOrder numbers the changes of a revision, which are in the order in which they were made.
+func setOrder(changes []event) {
+	for i := 1; i < len(changes); i++ {
+		changes[i].order = changes[i-1].order
+		if changes[i].key() <= changes[i-1].key() {
+			changes[i].order++
+		}
+	}
+}
+
+// rank is the part of an event that determines its place in operation order, apart from its key.
+type rank struct {
+	revision int64
+	order    uint32
+}
+
+// series is a sequence of adjacent events with the same rank.
+type series[E any] struct {
+	order       uint32
+	first, last E
+}
+
+// reorder converts events from key order to operation order. between returns the events from first to last again.
+//
+// A revision can have millions of events, and each watch reads them, so reorder does not collect them. It passes on
+// those whose Order is zero at once. Of the others, it keeps only the ends of each series, which it reads again at the
+// end of the revision. An operation adds one series, and can split one other, so the memory depends only on the number
+// of operations.
+func reorder[E any](events iter.Seq[E], rankOf func(E) rank, between func(first, last E) iter.Seq[E]) iter.Seq[E] {
+	return func(yield func(E) bool) {
+		var postponed []series[E]
+		finishRevision := func() (more bool) {
+			slices.SortStableFunc(postponed, func(a, b series[E]) int { return cmp.Compare(a.order, b.order) })
+			for _, s := range postponed {
+				for e := range between(s.first, s.last) {
+					if !yield(e) {
+						return false
+					}
+				}
+			}
+			postponed = postponed[:0]
+			return true
+		}
+
+		var previous rank
+		for e := range events {
+			current := rankOf(e)
+			if current.revision != previous.revision && !finishRevision() {
+				return
+			}
+			switch {
+			case current.order == 0:
+				if !yield(e) {
+					return
+				}
+			case current == previous:
+				postponed[len(postponed)-1].last = e
+			default:
+				postponed = append(postponed, series[E]{current.order, e, e})
+			}
+			previous = current
+		}
+		finishRevision()
+	}
+}
+
+// InOperationOrder takes the n events of one revision in key order, and returns their indexes in operation order. order
+// returns Event.Order for an index.
+func InOperationOrder(n int, order func(i int) uint32) iter.Seq[int] {
+	between := func(first, last int) iter.Seq[int] {
+		return func(yield func(int) bool) {
+			for i := first; i <= last; i++ {
+				if !yield(i) {
+					return
+				}
+			}
+		}
+	}
+	return reorder(between(0, n-1), func(i int) rank { return rank{order: order(i)} }, between)
+}
+
+func (e packedEvent) rank() rank { return rank{e.revision, e.order} }
+func (e *event) rank() rank      { return rank{e.revision, e.order} }
+
+// between returns the events from first to last, inclusive.
+func (b *block) between(first, last packedEvent) iter.Seq[packedEvent] {
+	return func(yield func(packedEvent) bool) {
+		for e := range b.fromPosition(first.at, first.revision) {
+			if e.at > last.at || !yield(e) {
+				return
+			}
+		}
+	}
+}
+
+// between returns the events from first to last, inclusive. They must have the same revision.
+func (l eventList) between(first, last *event) iter.Seq[*event] {
+	revision := Changes{l[l.find(first.revision):l.find(first.revision+1)]}
+	found := revision.In(record.Span{Start: first.key(), End: last.key() + "\x00"})
+	return eventList(found.events).from(first.revision)
+}
