@@ -224,6 +224,33 @@ func TestCertificateAboutToExpire(t *testing.T) {
 	}
 }
 
+// An authority that is rotated routinely is not reported, but one that has not been replaced is.
+func TestAuthorityAboutToExpire(t *testing.T) {
+	now := time.Now()
+	for _, row := range []struct {
+		name                     string
+		lifetime, left, leafLeft time.Duration
+		want                     bool
+	}{
+		{"SPIRE's defaults, right after a rotation", day, 230 * time.Minute, 45 * time.Minute, false},
+		{"the longest-lived certificate from SPIRE, before its renewal", day, 110 * time.Minute, 110 * time.Minute, false},
+		{"a rotation after a month", 30 * day, 4 * day, day, false},
+		{"a missed daily rotation", day, time.Hour, 45 * time.Minute, true},
+		{"a missed monthly rotation", 30 * day, day, time.Hour, true},
+		{"a certificate that outlasts its authority", 30 * day, 4 * day, year, true},
+		{"a long-lived authority before the notice", year, 6 * day, day, false},
+		{"a long-lived authority within the notice", year, 4 * day, day, true},
+	} {
+		var id Identity
+		leaf := &x509.Certificate{NotBefore: now, NotAfter: now.Add(row.leafLeft)}
+		authority := &x509.Certificate{NotBefore: now.Add(row.left - row.lifetime), NotAfter: now.Add(row.left)}
+		id.current.Store(&certificates{leaf: leaf, needed: []*x509.Certificate{leaf, authority}})
+		if err := id.checkExpiry(now); (err != nil) != row.want {
+			t.Errorf("%s: checkExpiry returned %v; want an error: %t", row.name, err, row.want)
+		}
+	}
+}
+
 // Follow reports a certificate that has not been renewed and a reload that hangs, until these problems are resolved.
 func TestFollowReportsProblems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
