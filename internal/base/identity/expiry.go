@@ -58,12 +58,12 @@ func (id *Identity) checkExpiry(now time.Time) (err error) {
 func (p *certificates) neededCertificates(clientRoots []*x509.Certificate) []*x509.Certificate {
 	intermediates := slices.DeleteFunc(parseCertificates(p.pair), p.leaf.Equal)
 	chain := longestLivedChain(p.leaf, intermediates, parseCertificates(p.authorities))
-	top := chain[len(chain)-1]
-	if slices.ContainsFunc(clientRoots, top.Equal) {
+	if slices.ContainsFunc(clientRoots, chain[len(chain)-1].Equal) {
 		return chain
 	}
-	// A public authority's bundle may end with an expired, cross-signed copy of a root that clients trust directly.
-	if len(chain) > 2 && time.Now().After(top.NotAfter) {
+	// A public authority's bundle may end with an expired, cross-signed copy of a root that clients trust directly,
+	// and with the expired roots that signed that copy.
+	for len(chain) > 2 && time.Now().After(chain[len(chain)-1].NotAfter) {
 		chain = chain[:len(chain)-1]
 	}
 	if len(clientRoots) == 0 {

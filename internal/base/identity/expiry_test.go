@@ -98,9 +98,12 @@ func TestExpiryOfAuthorities(t *testing.T) {
 	expiredRoot := certify(t, "root", -day, nil)
 	other := certify(t, "other", year, nil)
 	oldOther := certify(t, "other", 2*day, nil)
+	expiredOther := certify(t, "other", -day, nil)
+	expiredCopy := certify(t, "root", -day, other)
 	rekeyed := certify(t, "root#2", year, nil)
 	middle := certify(t, "middle", year, root)
 	oldMiddle := certify(t, "middle", 2*day, root)
+	expiredMiddle := certify(t, "middle", -day, root)
 	crossSigned := certify(t, "middle", 2*year, other)
 	lower := certify(t, "lower", year, middle)
 	ofRoot := certify(t, "kv1", year, root)
@@ -121,8 +124,10 @@ func TestExpiryOfAuthorities(t *testing.T) {
 		{"an old intermediate", certs{ofMiddle, oldMiddle}, certs{root}, []string{"middle cert"}},
 		{"an old intermediate of an unknown root", certs{ofMiddle, oldMiddle}, nil, []string{"middle cert"}},
 		{"an old upper intermediate", certs{certify(t, "kv1", year, lower), lower, oldMiddle}, nil, []string{"middle cert"}},
-		{"an expired intermediate", certs{ofMiddle, certify(t, "middle", -day, root)}, nil, []string{"middle cert"}},
-		{"an expired, cross-signed root", certs{ofMiddle, middle, certify(t, "root", -day, other)}, nil, nil},
+		{"an expired intermediate", certs{ofMiddle, expiredMiddle}, nil, []string{"middle cert"}},
+		{"an expired, cross-signed root", certs{ofMiddle, middle, expiredCopy}, nil, nil},
+		{"an expired, cross-signed root and its expired issuer", certs{ofMiddle, middle, expiredCopy, expiredOther}, nil, nil},
+		{"an expired bundle", certs{ofMiddle, expiredMiddle, expiredCopy, expiredOther}, nil, []string{"middle cert"}},
 		{"an expired root above an intermediate", certs{ofMiddle, middle}, certs{expiredRoot, other}, []string{"root ca"}},
 		{"a renewed intermediate next to the old one", certs{ofMiddle, oldMiddle, middle}, certs{root}, nil},
 		{"the old root of a trusted intermediate", certs{ofMiddle}, certs{middle, oldRoot}, nil},
