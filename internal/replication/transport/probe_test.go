@@ -1,11 +1,17 @@
 package transport
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -116,6 +122,22 @@ func TestProbe(t *testing.T) {
 			t.Logf("%s: the probe returned %v", row.name, err)
 			return strings.Contains(fmt.Sprint(err), row.want)
 		})
+	}
+}
+
+// Dropped packets cause several errors, depending on which timer fires first. The report must not alternate between
+// them, because each change is logged.
+func TestDroppedPacketsHaveOneCause(t *testing.T) {
+	for _, cause := range []error{
+		context.DeadlineExceeded,
+		os.ErrDeadlineExceeded,
+		os.NewSyscallError("connect", syscall.ETIMEDOUT),
+		os.NewSyscallError("connect", syscall.EHOSTUNREACH),
+	} {
+		err := &url.Error{Op: "Get", Err: &net.OpError{Op: "dial", Addr: &net.TCPAddr{}, Err: cause}}
+		if got := connectionError(err); !errors.Is(got, errNoResponse) {
+			t.Errorf("for the cause %q, connectionError returned %q, want %q", cause, got, errNoResponse)
+		}
 	}
 }
 
