@@ -59,9 +59,9 @@ func TestStatusReportsCertificateAndPermissions(t *testing.T) {
 	waitForProblem(s.Procs[1], poll.Timeout, "would reject the certificate in "+member, true)
 
 	harness.Must(t, os.Chmod(s.DataDir(1), 0o777))
-	waitForProblem(s.Procs[1], poll.Timeout, "chmod 700", true)
+	waitForProblem(s.Procs[1], poll.Timeout, "chmod -R", true)
 	harness.Must(t, os.Chmod(s.DataDir(1), 0o700))
-	waitForProblem(s.Procs[1], poll.Timeout, "chmod 700", false)
+	waitForProblem(s.Procs[1], poll.Timeout, "chmod -R", false)
 }
 
 // A bind mount has the same device number as the data directory.

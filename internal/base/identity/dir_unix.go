@@ -11,7 +11,6 @@ import (
 	"syscall"
 
 	"pontoon/internal/base/config"
-	"pontoon/internal/base/shell"
 )
 
 // CheckDataDir returns an error if another user of this machine can replace files in the data directory, or has created
@@ -49,11 +48,11 @@ func checkDataDir(dir string, created func() *syscall.Stat_t) error {
 	}
 
 	entries, err := os.ReadDir(dir)
-	results := []error{checkOwner(dir, info, created), unlessOpenExplains(err)}
+	results := []error{checkOwner(dir, dir, info, created), unlessOpenExplains(err)}
 	for _, e := range entries {
 		info, err := e.Info()
 		if err == nil {
-			err = checkOwner(filepath.Join(dir, e.Name()), info, created)
+			err = checkOwner(dir, filepath.Join(dir, e.Name()), info, created)
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
 			results = append(results, err)
@@ -84,16 +83,16 @@ func unlessOpenExplains(err error) error {
 
 func stat(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }
 
-// checkOwner checks a file in the data directory, or the directory itself. created returns the result of newFile.
-func checkOwner(name string, info fs.FileInfo, created func() *syscall.Stat_t) error {
+// checkOwner checks a file in the data directory dir, or dir itself. created returns the result of newFile.
+func checkOwner(dir, name string, info fs.FileInfo, created func() *syscall.Stat_t) error {
 	owner := stat(info).Uid
 	self := os.Geteuid()
 	switch {
 	case info.IsDir() && info.Mode()&0o002 != 0 && created().Mode&0o002 == 0:
-		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod 700 %s",
-			config.ErrUsage, name, shell.Quote(name))
+		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod -R u+rwX,go-rwx %s",
+			config.ErrUsage, name, quoteTree(dir))
 	case owner != 0 && int(owner) != self && owner != created().Uid:
-		return fmt.Errorf("%w: %w", config.ErrUsage, &OwnerError{Path: name, Owner: int(owner)})
+		return fmt.Errorf("%w: %w", config.ErrUsage, &OwnerError{Dir: dir, Path: name, Owner: int(owner)})
 	}
 	return nil
 }

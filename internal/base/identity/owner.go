@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"pontoon/internal/base/config"
@@ -14,13 +15,23 @@ import (
 
 // OwnerError means that the data directory, or a file in it, belongs to a user other than this process's.
 type OwnerError struct {
+	Dir   string // the data directory
 	Path  string
 	Owner int // a user ID
 }
 
 func (e *OwnerError) Error() string {
 	return fmt.Sprintf("%s belongs to user %d, who could change the data; start this member as that user, "+
-		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), shell.Quote(e.Path))
+		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), quoteTree(e.Dir))
+}
+
+// quoteTree returns dir as the argument of a recursive command. The path is absolute, because the operator's working
+// directory may differ, and it ends with a slash, so that the command follows dir if it is a symbolic link.
+func quoteTree(dir string) string {
+	if abs, err := filepath.Abs(dir); err == nil {
+		dir = abs
+	}
+	return shell.Quote(dir + "/")
 }
 
 // OwnerWarning returns a warning if err, a result of CheckDataDir or InspectDataDir, does not prevent the member from
