@@ -278,6 +278,7 @@ func TestFollowReportsProblems(t *testing.T) {
 		time.Sleep(secret.Lifetime - time.Hour)
 		go id.Follow(t.Context())
 		check("shortly before expiry", "has not been renewed", true)
+		check("while the secret file is invalid", "do not restart the member", true)
 
 		write(t, file, string(secret.New()))
 		check("while a reload is hanging", errHung.Error(), true)
