@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
@@ -62,6 +63,42 @@ func TestStatusReportsCertificateAndPermissions(t *testing.T) {
 	waitForProblem(s.Procs[1], poll.Timeout, "chmod -R", true)
 	harness.Must(t, os.Chmod(s.DataDir(1), 0o700))
 	waitForProblem(s.Procs[1], poll.Timeout, "chmod -R", false)
+}
+
+// A member that starts with a peer certificate for another host names the file, however it learns about its peers.
+func TestStartWithCertificateForAnotherHost(t *testing.T) {
+	t.Parallel()
+	s := harness.NewCluster(t, 1)
+	company, err := secret.New().CA()
+	harness.Must(t, err)
+	authority := harness.WriteFile(t, s.Dir, "ca.pem", string(company.PEM()))
+	member := harness.WriteFile(t, s.Dir, "member.pem", string(issue(t, company, "spiffe://company/kv")))
+	s.SetClient(clientOf(t, company, "pontoon://pontoon/token/root"))
+	s.Flags = append(s.Flags, "--cert", member, "--key", member, "--ca", authority)
+	s.Start(1)
+	s.Join(1)
+	waitForVoters(s.Procs[2], []uint64{1, 2})
+	s.KillAll()
+
+	pair, err := company.Issue(&url.URL{Scheme: "spiffe", Host: "company"}, []string{"other.example"}, time.Now())
+	harness.Must(t, err)
+	harness.WriteFile(t, s.Dir, "member.pem", string(pair))
+	warning := "would reject the certificate in " + member
+	for _, cluster := range []string{s.ClusterFlag(), s.Peer(1)} {
+		p := s.Spawn(1, "--cluster", cluster)
+		p.WaitForLog("serves clients")
+		if n := strings.Count(p.Stderr(), warning); n != 1 {
+			t.Errorf("with --cluster %s, the log has %d warnings about the certificate, want 1", cluster, n)
+		}
+		p.Kill()
+	}
+
+	own := membership.WithScheme("https", s.Peer(1))
+	other := membership.WithScheme("https", s.Peer(2))
+	harness.Launch(t, t.TempDir(), nil, "etcd", "--name=a", "--initial-cluster=a="+own+",b="+other,
+		"--listen-peer-urls="+own, "--initial-advertise-peer-urls="+own,
+		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:0",
+		"--peer-cert-file="+member, "--peer-key-file="+member, "--peer-trusted-ca-file="+authority).WaitForLog(warning)
 }
 
 // A bind mount has the same device number as the data directory.

@@ -59,9 +59,7 @@ func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, e
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", config.ErrUsage, err)
 		}
-		if err := id.current.Load().verify(time.Now(), id.ForPeers && len(c.Cluster) > 1); err != nil {
-			log.Warn("connections may fail with this certificate", zap.String("file", files.Cert), zap.Error(err))
-		}
+		id.warn(id.current.Load().verify(time.Now(), id.ForPeers && len(c.Cluster) > 1))
 		return id, nil
 	}
 
@@ -228,6 +226,23 @@ func (id *Identity) CheckAsPeer(url string) error {
 		return err
 	}
 	return id.checkHost(current.leaf, url)
+}
+
+// WarnIfRejected logs a warning if a certificate from a file fails CheckAsPeer. The member still starts, because the
+// others may trust more authorities or use another URL. Without TLS, id is nil.
+func (id *Identity) WarnIfRejected(url string) {
+	if id != nil && id.Cert != "" {
+		id.warn(id.CheckAsPeer(url))
+	}
+}
+
+// warn logs only the first error, because a starting member repeats its checks as it learns about its cluster.
+func (id *Identity) warn(err error) {
+	if err != nil {
+		id.warning.Do(func() {
+			id.Log.Warn("connections may fail with this certificate", zap.String("file", id.Cert), zap.Error(err))
+		})
+	}
 }
 
 // checkHost returns an error unless cert is valid for a server at the host of url.
