@@ -97,7 +97,7 @@ func (t *Transport) probeURL(ctx context.Context, url string, id uint64) error {
 		return err
 	case info.Member != id || info.Members.ClusterID != uint64(t.ClusterID):
 		return fmt.Errorf("%s leads to member %d of cluster %016x, not to member %d of this cluster",
-			url, info.Member, info.Members.ClusterID, id)
+			client.withScheme(url), info.Member, info.Members.ClusterID, id)
 	}
 	return nil
 }

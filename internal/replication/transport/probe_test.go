@@ -99,6 +99,7 @@ func TestProbe(t *testing.T) {
 	theirs := PeerClient{Identity: secured(t, secret.New())}
 	trustsBoth := PeerClient{Identity: secured(t, secret.New()+"\n"+s)}
 	right := probedEnd(t, 2, 7, ours).url
+	wrong := probedEnd(t, 3, 7, ours).url
 	joining := newEndWith(t, 2, Config{Call: ours, Log: zap.NewNop()}).url
 	for _, row := range []struct {
 		name string
@@ -110,7 +111,7 @@ func TestProbe(t *testing.T) {
 		{"a member that is waiting for its first snapshot", ours, []string{joining}, "<nil>"},
 		{"one of several URLs", ours, []string{unreachableURL[0], right, unreachableURL[0]}, "<nil>"},
 		{"a peer that is not in the member table", ours, nil, "<nil>"},
-		{"another member", ours, []string{probedEnd(t, 3, 7, ours).url}, "leads to member 3"},
+		{"another member", ours, []string{wrong}, membership.WithScheme("https", wrong) + " leads to member 3"},
 		{"another cluster", ours, []string{probedEnd(t, 2, 8, ours).url}, "of cluster 0000000000000008"},
 		{"another authority", theirs, []string{right}, "different secret"},
 		{"a certificate that only this member trusts", trustsBoth, []string{right}, "rejected this member's certificate"},

@@ -505,13 +505,20 @@ func TestTLSErrorsAreExplained(t *testing.T) {
 			quick(t, &PeerTimeout, 100*time.Millisecond)
 			core, logs := observer.New(zap.InfoLevel)
 			e := newEndWith(t, 1, Config{Call: PeerClient{Identity: c.we}, Log: zap.New(core)})
-			e.AddPeer(2, []string{listenAs(t, c.they)})
+			url := listenAs(t, c.they)
+			e.AddPeer(2, []string{url})
 			poll.Until(t, c.want, func() bool {
 				e.beat(2)
 				return logs.Filter(func(l observer.LoggedEntry) bool {
 					return strings.Contains(fmt.Sprint(l.ContextMap()), c.want)
-				}).Len() > 0
+				}).FilterMessage(handshakeTask.Message).Len() > 0
 			})
+			if c.we != nil {
+				url = membership.WithScheme("https", url)
+			}
+			if got := logs.FilterMessage(handshakeTask.Message).All()[0].ContextMap(); !strings.Contains(fmt.Sprint(got), url) {
+				t.Errorf("the report is %v, want the URL %s", got, url)
+			}
 		})
 	}
 }
