@@ -254,7 +254,11 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 			s.DeleteData(1)
 			first().WaitReady()
 			s.Start(2, 3)
-			s.Procs[1].WaitForLog("expect this member at its URL")
+			if mode == "plain" {
+				s.Procs[1].WaitForLog("expect this member at its URL")
+			} else {
+				s.Procs[1].WaitForLog("rejected a certificate that is trusted") // the runbook lists the causes
+			}
 
 			s.Kill(1)
 			s.DeleteData(1)

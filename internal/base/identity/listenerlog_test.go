@@ -2,6 +2,7 @@ package identity
 
 import (
 	"net"
+	"os"
 	"strings"
 	"testing"
 
@@ -9,16 +10,26 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// If a member rejects a leader that was added while the member was offline, the log message names both remedies.
-func TestUnknownLeaderAdvice(t *testing.T) {
+// A member cannot tell why a trusted certificate is not a member's. It leaves the remedies to the runbook, because some
+// of them are harmful in the wrong situation.
+func TestUnknownCallerAdvice(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	conn, _ := net.Pipe()
 	defer conn.Close()
 	(&Listener{log: zap.New(core)}).logCertificateError(conn, errNotMember)
-	for _, remedy := range []string{"transfer leadership", "--moved"} {
-		hasRemedy := func(e observer.LoggedEntry) bool { return strings.Contains(e.Message, remedy) }
-		if logs.Filter(hasRemedy).Len() != 1 {
-			t.Errorf("the log is %v, want one message with %q", logs.All(), remedy)
+	const want = "rejected a certificate that is trusted but does not belong to a member; " + PeerTLSHint
+	if logs.FilterMessage(want).Len() != 1 {
+		t.Errorf("the log is %v, want the message %q", logs.All(), want)
+	}
+
+	runbook, err := os.ReadFile("../../../docs/runbook.md")
+	must(t, err)
+	heading := strings.Split(PeerTLSHint, `"`)[1]
+	_, section, _ := strings.Cut(string(runbook), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, text := range []string{"cannot connect to a peer", "Transfer leadership", "PONTOON_MOVED", "second cluster"} {
+		if !strings.Contains(section, text) {
+			t.Errorf("the runbook's section %q is %q, want it to contain %q", heading, section, text)
 		}
 	}
 }

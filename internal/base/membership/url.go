@@ -150,7 +150,3 @@ func Host(s string) string {
 	}
 	return u.Hostname()
 }
-
-// SecondClusterHint says what to do if members of another cluster are calling this member's peer URL.
-const SecondClusterHint = "if this member has lost its data and has created a second cluster, stop it, " +
-	"move its data directory away, and start it with PONTOON_REPLACE=true while the others are running"
