@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 )
 
@@ -16,7 +17,10 @@ import (
 
 // advice returns the advice that is not about a particular member.
 func (s survey) advice() (all []string) {
-	someAreDown := len(s.statuses()) < len(s)
+	if slices.ContainsFunc(s, memberState.hasTLSError) {
+		all = append(all, "a member with a TLS error is running, so do not replace it; "+identity.PeerTLSHint)
+	}
+	someAreDown := slices.ContainsFunc(s, func(m memberState) bool { return !m.up() && !m.hasTLSError() })
 	if someAreDown && s.outage() == "" && len(s.cutOff()) == 0 { // otherwise, the verdict names the next step
 		all = append(all, "start each member that is not responding, or check the network; "+
 			`if a member's disk is lost, see "Replace a lost machine" in docs/runbook.md`)

@@ -8,6 +8,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/base/identity"
 )
 
 // survey is the state of all members, from which pontoon status draws its conclusions. The console draws the same ones,
@@ -23,6 +24,11 @@ type memberState struct {
 }
 
 func (m memberState) up() bool { return m.failure == nil }
+
+// hasTLSError reports whether the member is running, but has not responded because of a TLS error.
+func (m memberState) hasTLSError() bool {
+	return !m.up() && strings.Contains(m.failure.Detail, identity.TLSError)
+}
 
 func (s survey) members() (all []api.Member) {
 	for _, m := range s {
@@ -193,10 +199,13 @@ func (s survey) voters() (n int) {
 	return n
 }
 
-// withProblems returns the names of the members that report problems.
+// withProblems returns the names of the members that report problems. While a member is unreachable because of a TLS
+// error, such errors do not count against the others, because the fault is probably that member's.
 func (s survey) withProblems() (names []string) {
+	isExplained := slices.ContainsFunc(s, memberState.hasTLSError)
+	isOwn := func(problem string) bool { return !isExplained || !strings.Contains(problem, identity.TLSError) }
 	for _, status := range s.statuses() {
-		if len(status.Problems) > 0 {
+		if slices.ContainsFunc(status.Problems, isOwn) {
 			names = append(names, s.name(status.ID))
 		}
 	}

@@ -566,7 +566,7 @@ func TestMissingCertificateIsExplained(t *testing.T) {
 	defer conn.Close()
 	_, err = conn.Read(make([]byte, 1)) // with TLS 1.3, the rejection arrives after the handshake
 	err = PeerClient{Identity: id}.explainTLSError(err)
-	if !strings.Contains(err.Error(), "the peer rejected this member's certificate") {
+	if !strings.Contains(err.Error(), identity.TLSError+"the peer rejected this member's certificate") {
 		t.Errorf("the caller reports: %v", err)
 	}
 	poll.Until(t, "a log message", func() bool { return logs.FilterMessageSnippet("without a certificate").Len() > 0 })
