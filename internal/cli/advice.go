@@ -18,7 +18,8 @@ import (
 // advice returns the advice that is not about a particular member.
 func (s survey) advice() (all []string) {
 	if slices.ContainsFunc(s, memberState.hasTLSError) {
-		all = append(all, "a member with a TLS error is running, so do not replace it; "+identity.PeerTLSHint)
+		all = append(all, "a member that shows a TLS error is still running, so do not replace it; "+
+			identity.PeerTLSHint)
 	}
 	someAreDown := slices.ContainsFunc(s, func(m memberState) bool { return !m.up() && !m.hasTLSError() })
 	if someAreDown && s.outage() == "" && len(s.cutOff()) == 0 { // otherwise, the verdict names the next step

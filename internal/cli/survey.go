@@ -200,7 +200,7 @@ func (s survey) voters() (n int) {
 }
 
 // withProblems returns the names of the members that report problems. While a member is unreachable because of a TLS
-// error, such errors do not count against the others, because the fault is probably that member's.
+// error, TLS errors that the others report are ignored, because the unreachable member is probably at fault.
 func (s survey) withProblems() (names []string) {
 	isExplained := slices.ContainsFunc(s, memberState.hasTLSError)
 	isOwn := func(problem string) bool { return !isExplained || !strings.Contains(problem, identity.TLSError) }

@@ -24,9 +24,9 @@ func (id *Identity) expiry() time.Time { return firstExpiry(id.current.Load().ne
 // checkExpiry returns an error that names each needed certificate that should have been renewed by now. The notice is
 // shorter for a short-lived certificate, which tools renew when half or a third of its lifetime is left.
 //
-// It is shorter still for an authority that lasts as long as the member's certificate, because the next certificate may
-// come from its successor. SPIRE issues certificates until a sixth of an authority's lifetime is left, and the last
-// ones stay in use for up to half of the remaining time.
+// The notice is shorter still for an authority that does not expire before the member's certificate, because the next
+// certificate may come from that authority's successor. SPIRE issues certificates until a sixth of an authority's
+// lifetime is left, and the last ones stay in use for up to half of the remaining time.
 func (id *Identity) checkExpiry(now time.Time) (err error) {
 	current := id.current.Load()
 	for _, cert := range current.needed {

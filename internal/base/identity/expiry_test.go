@@ -243,8 +243,8 @@ func TestAuthorityAboutToExpire(t *testing.T) {
 		{"a missed daily rotation", day, time.Hour, 45 * time.Minute, true},
 		{"a missed monthly rotation", 30 * day, day, time.Hour, true},
 		{"a certificate that outlasts its authority", 30 * day, 4 * day, year, true},
-		{"a long-lived authority before the notice", year, 6 * day, day, false},
-		{"a long-lived authority within the notice", year, 4 * day, day, true},
+		{"a long-lived authority before the notice period", year, 6 * day, day, false},
+		{"a long-lived authority within the notice period", year, 4 * day, day, true},
 	} {
 		var id Identity
 		leaf := &x509.Certificate{NotBefore: now, NotAfter: now.Add(row.leafLeft)}

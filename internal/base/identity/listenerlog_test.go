@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// A member cannot tell why a trusted certificate is not a member's. It leaves the remedies to the runbook, because some
-// of them are harmful in the wrong situation.
+// A member cannot tell why a trusted certificate does not belong to any member. The log message refers to the runbook
+// instead of listing the remedies, because some of them are harmful in the wrong situation.
 func TestUnknownCallerAdvice(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	conn, _ := net.Pipe()

@@ -229,7 +229,7 @@ func (id *Identity) CheckAsPeer(url string) error {
 }
 
 // WarnIfRejected logs a warning if a certificate from a file fails CheckAsPeer. The member still starts, because the
-// others may trust more authorities or use another URL. Without TLS, id is nil.
+// other members may trust more authorities or use a different URL. Without TLS, id is nil.
 func (id *Identity) WarnIfRejected(url string) {
 	if id != nil && id.Cert != "" {
 		id.warn(id.CheckAsPeer(url))

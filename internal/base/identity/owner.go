@@ -25,8 +25,8 @@ func (e *OwnerError) Error() string {
 		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), quoteTree(e.Dir))
 }
 
-// quoteTree returns dir as the argument of a recursive command. The path is absolute, because the operator's working
-// directory may differ, and it ends with a slash, so that the command follows dir if it is a symbolic link.
+// quoteTree quotes dir for use in a recursive shell command. The path is absolute, because the operator's working
+// directory may differ. It ends with a slash, so that the command follows dir if dir is a symbolic link.
 func quoteTree(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		dir = abs

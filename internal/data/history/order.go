@@ -8,15 +8,15 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// The events of a revision are stored in key order, on which watchers, indexes and snapshots rely. But etcd's API
-// promises them in the order of the transaction's operations (etcd's documentation, "API guarantees"). So each event
-// has an Order: the number of times that the keys of the revision had stopped ascending when its change was made.
-// Sorting by Order, and then by key, restores the order of the changes.
+// The events of a revision are stored in key order, on which watchers, indexes and snapshots rely. However, etcd's API
+// delivers them in the order of the transaction's operations (see "API guarantees" in etcd's documentation). Each event
+// therefore has an Order. It starts at zero in each revision, and increases by one with each change whose key is not
+// greater than that of the previous change. Sorting by Order, and then by key, restores the order of the changes.
 //
-// Order is zero if the changes were made in key order, as they are by a put, a delete of a range or the end of a lease.
-// A transaction increases it at most once per operation.
+// Order is zero if the changes were made in key order, as is the case for a put, a range delete or the end of a lease.
+// A transaction increases Order at most once per operation.
 
-// setOrder numbers the changes of a revision, which are in the order in which they were made.
+// setOrder sets the Order of a revision's changes, which must be listed in the order in which they were made.
 func setOrder(changes []event) {
 	for i := 1; i < len(changes); i++ {
 		changes[i].order = changes[i-1].order
@@ -38,12 +38,12 @@ type series[E any] struct {
 	first, last E
 }
 
-// reorder converts events from key order to operation order. between returns the events from first to last again.
+// reorder converts events from key order to operation order. between rereads the events from first to last.
 //
-// A revision can have millions of events, and each watch reads them, so reorder does not collect them. It passes on
-// those whose Order is zero at once. Of the others, it keeps only the ends of each series, which it reads again at the
-// end of the revision. An operation adds one series, and can split one other, so the memory depends only on the number
-// of operations.
+// A revision can have millions of events, and each watch reads them, so reorder does not collect them. It immediately
+// yields those whose Order is zero. For the others, it keeps only the first and last event of each series, and rereads
+// the series at the end of the revision. An operation adds one series and can split one other, so memory use depends
+// only on the number of operations.
 func reorder[E any](events iter.Seq[E], rankOf func(E) rank, between func(first, last E) iter.Seq[E]) iter.Seq[E] {
 	return func(yield func(E) bool) {
 		var postponed []series[E]
@@ -82,8 +82,8 @@ func reorder[E any](events iter.Seq[E], rankOf func(E) rank, between func(first,
 	}
 }
 
-// InOperationOrder takes the n events of one revision in key order, and returns their indexes in operation order. order
-// returns Event.Order for an index.
+// InOperationOrder takes the n events of one revision in key order, and returns their indexes in operation order. The
+// order function returns the Event.Order of the event at an index.
 func InOperationOrder(n int, order func(i int) uint32) iter.Seq[int] {
 	between := func(first, last int) iter.Seq[int] {
 		return func(yield func(int) bool) {

@@ -19,7 +19,7 @@ func (s *store) create(keys ...string) {
 	s.Archive(s.data)
 }
 
-// Reading a huge revision in operation order needs no memory for each event.
+// Reading a huge revision in operation order does not allocate memory per event.
 func TestHugeRevisionIsNotCopied(t *testing.T) {
 	keys := []string{"z", "k050000+"}
 	for i := range 100_000 {
@@ -48,7 +48,7 @@ func TestHugeRevisionIsNotCopied(t *testing.T) {
 			})
 			runtime.ReadMemStats(&after)
 			if allocated := after.TotalAlloc - before.TotalAlloc; inOrder != len(keys) || allocated > uint64(len(keys)) {
-				t.Errorf("%s of %s events returned %d in order and allocated %d bytes, want %d and under a byte for each",
+				t.Errorf("%s of %s events returned %d in order and allocated %d bytes, want %d and under 1 byte each",
 					method, name, inOrder, allocated, len(keys))
 			}
 		}

@@ -40,7 +40,7 @@ func (r *Recorder) Add(prev, next record.Record) {
 }
 
 // Finish turns the added changes into the events of a revision, and reports whether there were any changes. If a key
-// was changed several times, only the net effect remains, in the place of the last change. Revisions must increase.
+// was changed several times, only the net effect remains, at the position of the last change. Revisions must increase.
 func (r *Recorder) Finish(revision int64, author string) bool {
 	if len(r.changes) == 0 {
 		return false

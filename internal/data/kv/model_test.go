@@ -325,8 +325,8 @@ func (m *model) commit(before map[string]record.Entry) {
 	}
 }
 
-// takeOrders implements the rule: the order of an event is how often the changed keys had stopped ascending at the last
-// change of its key.
+// takeOrders implements the rule: the order increases with each change whose key is not greater than that of the
+// previous change, and an event has the order of the last change to its key.
 func (m *model) takeOrders() map[string]uint32 {
 	orders := map[string]uint32{}
 	var order uint32

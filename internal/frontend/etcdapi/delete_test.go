@@ -19,7 +19,7 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-// largeFolder is the number of keys that serveLargeFolder creates. A transaction cannot return so many.
+// largeFolder is the number of keys that serveLargeFolder creates. A transaction cannot return that many.
 const largeFolder = kv.MaxTxnItems + 1
 
 func serveLargeFolder(t *testing.T) *testNode {
@@ -51,8 +51,8 @@ func (n *testNode) onSecondProposal(f func()) {
 	}
 }
 
-// The response has exactly the deleted entries, although other clients write and use up the memory in the meantime,
-// and the history keeps nothing.
+// The response contains exactly the deleted entries, even if the history keeps nothing and other clients write and use
+// up the memory in the meantime.
 func TestLargeDeleteWithPrevKV(t *testing.T) {
 	n := serveLargeFolder(t)
 	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: new(history.Limits)})
@@ -96,12 +96,12 @@ func TestTooLargeDeleteIsRefused(t *testing.T) {
 	n.server.limits.Memory.Responses.Limit = largeFolder*entryBytes/2 - 1
 	_, err := n.server.DeleteRange(directCall(t), parse[pb.DeleteRangeRequest](t, `key: "0" range_end: "a" prev_kv: true`))
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "nothing was deleted") {
-		t.Errorf("the delete returned %v, want an InvalidArgument that says that nothing was deleted", err)
+		t.Errorf("the delete returned %v, want an InvalidArgument error saying that nothing was deleted", err)
 	}
 	n.wantKeys(t, largeFolder)
 }
 
-// A large delete waits for the memory of its response before it deletes anything.
+// A large delete waits for memory for its response before it deletes anything.
 func TestLargeDeleteWaitsForMemory(t *testing.T) {
 	n := serveLargeFolder(t)
 	budget := &n.server.limits.Memory.Responses
@@ -119,7 +119,7 @@ func TestLargeDeleteWaitsForMemory(t *testing.T) {
 	n.wantKeys(t, 0)
 }
 
-// The result may need the whole budget, so the refused transaction must not keep its part.
+// The result may need the whole budget, so the refused transaction must release its reservation.
 func TestLargeDeleteWithLittleMemory(t *testing.T) {
 	n := newTestNode()
 	n.startAs(t, n, func(l *frontend.Limits) {
@@ -132,7 +132,7 @@ func TestLargeDeleteWithLittleMemory(t *testing.T) {
 	}
 }
 
-// A large delete needs the rights to read and to write when it is applied.
+// A large delete needs both read and write rights at the time it is applied.
 func TestRightsForLargeDelete(t *testing.T) {
 	for name, left := range map[string]kv.Grant{"read": {}, "write": {Write: true, WriteOnly: true}} {
 		t.Run("only the right to "+name, func(t *testing.T) {

@@ -92,7 +92,7 @@ func randomSpan(r *rand.Rand, longest int) record.Span {
 }
 
 // randomOps returns puts and deletes that change each key at most once. Some values are so large that they need
-// fragments, and several pages of the archive.
+// fragments and span several archive pages.
 func randomOps(r *rand.Rand) (ops []kv.TxnOp) {
 	padding := strings.Repeat("_", pick(r, 0, 0, 0, 0, 0, 0, 0, 300, 300, 250<<10))
 	for range 1 + r.IntN(12) {
@@ -141,8 +141,8 @@ var (
 	padding   = strings.NewReplacer(strings.Repeat("_", 250<<10), "+", strings.Repeat("_", 300), "-")
 )
 
-// Events come in the order of the operations, from queues, large revisions, the list of recent events and the archive,
-// and after snapshots.
+// Events arrive in operation order, whether they come from a queue, a large revision, the list of recent events or the
+// archive. The order also survives a snapshot.
 func TestEventsInOperationOrder(t *testing.T) {
 	t.Parallel()
 	for seed := range effort.Pick[uint64](6, 60) {
@@ -186,7 +186,7 @@ func TestEventsInOperationOrder(t *testing.T) {
 	}
 }
 
-// If a transaction changes a key twice, the only event takes the place of the last change.
+// If a transaction changes a key twice, the key's single event is at the position of the last change.
 func TestOrderOfNetEffect(t *testing.T) {
 	n := serve(t)
 	n.put(t, "a", "1", "b", "1", "c", "1")

@@ -110,7 +110,7 @@ func TestWatchEmptiesQueue(t *testing.T) {
 	}
 }
 
-// A watch gets each revision in its own message, whose header has that revision, until too many are waiting.
+// A watch gets each revision in its own message, whose header has that revision, unless too many are waiting.
 func TestOneRevisionPerMessage(t *testing.T) {
 	for name, tt := range map[string]struct {
 		puts, valueBytes, merged int
@@ -156,7 +156,7 @@ func TestDroppedWatchIsMerged(t *testing.T) {
 	}
 }
 
-// The response to a progress request follows the waiting events, although each of them needs a message.
+// The response to a progress request follows the waiting events, even though each needs its own message.
 func TestProgressAfterWaitingEvents(t *testing.T) {
 	n := serve(t)
 	w := n.steppedWatch(directCall(t), t)

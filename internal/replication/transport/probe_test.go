@@ -126,8 +126,8 @@ func TestProbe(t *testing.T) {
 	}
 }
 
-// Dropped packets cause several errors, depending on which timer fires first. The report must not alternate between
-// them, because each change is logged.
+// Dropped packets cause different errors, depending on which timer fires first. The report must not alternate between
+// these errors, because each change is logged.
 func TestDroppedPacketsHaveOneCause(t *testing.T) {
 	for _, cause := range []error{
 		context.DeadlineExceeded,

@@ -34,7 +34,7 @@ func TestLiveMessages(t *testing.T) {
 }
 
 // liveMessages describes the messages of a watch during concurrent writes. The order of the writes is arbitrary, so the
-// result is sorted, and has the revision of each event relative to that of its header.
+// result is sorted, and gives each event's revision relative to the revision in its message's header.
 func (s *server) liveMessages(t *testing.T) (messages []string) {
 	var writers sync.WaitGroup
 	defer writers.Wait()
