@@ -47,7 +47,7 @@ type series[E any] struct {
 func reorder[E any](events iter.Seq[E], rankOf func(E) rank, between func(first, last E) iter.Seq[E]) iter.Seq[E] {
 	return func(yield func(E) bool) {
 		var postponed []series[E]
-		finishRevision := func() (more bool) {
+		yieldPostponed := func() (more bool) {
 			slices.SortStableFunc(postponed, func(a, b series[E]) int { return cmp.Compare(a.order, b.order) })
 			for _, s := range postponed {
 				for e := range between(s.first, s.last) {
@@ -63,7 +63,7 @@ func reorder[E any](events iter.Seq[E], rankOf func(E) rank, between func(first,
 		var previous rank
 		for e := range events {
 			current := rankOf(e)
-			if current.revision != previous.revision && !finishRevision() {
+			if len(postponed) > 0 && current.revision != previous.revision && !yieldPostponed() {
 				return
 			}
 			switch {
@@ -78,7 +78,7 @@ func reorder[E any](events iter.Seq[E], rankOf func(E) rank, between func(first,
 			}
 			previous = current
 		}
-		finishRevision()
+		yieldPostponed()
 	}
 }
 
