@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/shell"
 )
 
 // CheckDataDir returns an error if another user of this machine can replace files in the data directory, or has created
@@ -89,12 +90,27 @@ func checkOwner(dir, name string, info fs.FileInfo, created func() *syscall.Stat
 	self := os.Geteuid()
 	switch {
 	case info.IsDir() && info.Mode()&0o002 != 0 && created().Mode&0o002 == 0:
-		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod -R u+rwX,go-rwx %s",
-			config.ErrUsage, name, quoteTree(dir))
+		command := "chmod 700 " + shell.Quote(name)
+		if holdsData(dir) {
+			command = "chmod -R u+rwX,go-rwx " + quoteTree(dir)
+		}
+		return fmt.Errorf("%w: every user of this machine can create files in %s: %s", config.ErrUsage, name, command)
 	case owner != 0 && int(owner) != self && owner != created().Uid:
-		return fmt.Errorf("%w: %w", config.ErrUsage, &OwnerError{Dir: dir, Path: name, Owner: int(owner)})
+		other := &OwnerError{Path: name, Owner: int(owner)}
+		if holdsData(dir) {
+			other.Dir = dir
+		}
+		return fmt.Errorf("%w: %w", config.ErrUsage, other)
 	}
 	return nil
+}
+
+// holdsData reports whether Pontoon or etcd has used dir. Only then may an error advise changing everything in it,
+// because --data-dir can name a directory such as /var/lib by mistake.
+func holdsData(dir string) bool {
+	_, ownErr := os.Lstat(filepath.Join(dir, "format"))
+	_, etcdErr := os.Lstat(filepath.Join(dir, "member"))
+	return ownErr == nil || etcdErr == nil
 }
 
 // newFile returns the owner and the permissions of a private file that this process creates in dir, or zeros if it

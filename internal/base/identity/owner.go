@@ -15,14 +15,18 @@ import (
 
 // OwnerError means that the data directory, or a file in it, belongs to a user other than this process's.
 type OwnerError struct {
-	Dir   string // the data directory
+	Dir   string // the data directory, if all files in it should get the new owner; otherwise empty
 	Path  string
 	Owner int // a user ID
 }
 
 func (e *OwnerError) Error() string {
+	target := shell.Quote(e.Path)
+	if e.Dir != "" {
+		target = quoteTree(e.Dir)
+	}
 	return fmt.Sprintf("%s belongs to user %d, who could change the data; start this member as that user, "+
-		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), quoteTree(e.Dir))
+		"or run chown -R %d %s", e.Path, e.Owner, os.Geteuid(), target)
 }
 
 // quoteTree quotes dir for use in a recursive shell command. The path is absolute, because the operator's working
