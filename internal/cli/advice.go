@@ -18,7 +18,7 @@ import (
 // advice returns the advice that is not about a particular member.
 func (s survey) advice() (all []string) {
 	if slices.ContainsFunc(s, memberState.hasTLSError) {
-		all = append(all, "a member that shows a TLS error is still running, so do not replace it; "+
+		all = append(all, "a member that shows a TLS error is probably running, so check it before you replace it; "+
 			identity.PeerTLSHint)
 	}
 	someAreDown := slices.ContainsFunc(s, func(m memberState) bool { return !m.up() && !m.hasTLSError() })
