@@ -150,6 +150,7 @@ func (h *history) requests(last int64, reports []report.ClientReport) (all []mod
 				keys[lease][e.Entry.Key] = true
 			}
 		}
+		responses.sortAsRequested(ops)
 		all = append(all, transaction(ops...))
 	}
 	return append(all, responses.unknown...), nil
@@ -209,13 +210,19 @@ type responses struct {
 	revokes     map[[2]int64]bool   // revoked leases, with the revision of the response, or zero without one
 	lostDeletes map[string]bool     // keys of deletes without a response
 	unknown     []model.EtcdRequest // requests that may have had an effect at any time
+
+	transactions map[model.ValueOrHash][]model.EtcdOperation // the operations of each, by the unique values that it puts
 }
 
 func readResponses(reports []report.ClientReport) *responses {
 	a := &responses{wrote: map[int64]bool{}, revokes: map[[2]int64]bool{}, lostDeletes: map[string]bool{}}
+	a.transactions = map[model.ValueOrHash][]model.EtcdOperation{}
 	for _, r := range reports {
 		for _, op := range r.KeyValue {
 			request, response := op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse)
+			if request.Type == model.Txn {
+				a.addTransaction(request.Txn.AllOperations())
+			}
 			switch lost := response.Error != ""; {
 			case request.Type == model.LeaseRevoke:
 				a.revokes[[2]int64{request.LeaseRevoke.LeaseID, response.Revision}] = true
@@ -239,6 +246,30 @@ func readResponses(reports []report.ClientReport) *responses {
 		}
 	}
 	return a
+}
+
+func (a *responses) addTransaction(ops []model.EtcdOperation) {
+	for _, o := range ops {
+		if o.Type == model.PutOperation {
+			a.transactions[o.Put.Value] = ops
+		}
+	}
+}
+
+// sortAsRequested puts the changes of a revision, which the HTTP API reports in key order, in the order of the client's
+// request. The model then checks that watches get this order. Each transaction with several changes has a put.
+func (a *responses) sortAsRequested(changes []model.EtcdOperation) {
+	put := slices.IndexFunc(changes, func(o model.EtcdOperation) bool { return o.Type == model.PutOperation })
+	if put < 0 {
+		return
+	}
+	requested := a.transactions[changes[put].Put.Value]
+	position := func(change model.EtcdOperation) int {
+		return slices.IndexFunc(requested, func(o model.EtcdOperation) bool {
+			return o.Put.Key == change.Put.Key && o.Delete.Key == change.Delete.Key
+		})
+	}
+	slices.SortStableFunc(changes, func(x, y model.EtcdOperation) int { return position(x) - position(y) })
 }
 
 // revoked reports whether the keys of a lease were deleted at a revision because the lease was revoked, and not by a
