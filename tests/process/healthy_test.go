@@ -65,8 +65,8 @@ func TestStatusReportsCertificateAndPermissions(t *testing.T) {
 	waitForProblem(s.Procs[1], poll.Timeout, "chmod -R", false)
 }
 
-// A member that starts with a peer certificate for another host logs the file's name, regardless of how it learns
-// about its peers.
+// A member that starts with a peer certificate for another host logs the certificate's file name, regardless of how it
+// learns about its peers.
 func TestStartWithCertificateForAnotherHost(t *testing.T) {
 	t.Parallel()
 	s := harness.NewCluster(t, 1)

@@ -26,7 +26,7 @@ func (id *Identity) expiry() time.Time { return firstExpiry(id.current.Load().ne
 //
 // The notice is shorter still for an authority that does not expire before the member's certificate, because the next
 // certificate may come from that authority's successor. SPIRE issues certificates until a sixth of an authority's
-// lifetime is left, and the last ones stay in use for up to half of the remaining time.
+// lifetime is left, and the last of these certificates stay in use for up to half of the remaining time.
 func (id *Identity) checkExpiry(now time.Time) (err error) {
 	current := id.current.Load()
 	for _, cert := range current.needed {

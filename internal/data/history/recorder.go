@@ -34,7 +34,7 @@ func (r *Recorder) History(revision, data int64) History {
 }
 
 // Add adds a change to the next revision: next has replaced prev. One of them can be record.None. The order of the
-// calls is recorded (see Event.Order), so it must be the same on all replicas.
+// calls is recorded (see Event.Order), so it must be the same on all members.
 func (r *Recorder) Add(prev, next record.Record) {
 	r.changes = append(r.changes, event{prev: prev, next: next})
 }

@@ -158,9 +158,9 @@ func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (stat
 	hint := "one of the two has a wrong --cluster or --data-dir: " +
 		"compare cluster_id in /v1/status and the members in /v1/members of both"
 	if len(table.Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
-		hint = "its members expect this member at its URL: if this member has lost its data and has created a " +
-			"second cluster, stop it, move its data directory away, and start it with PONTOON_REPLACE=true while the " +
-			"others are running; otherwise, " + hint
+		hint = "that cluster's members expect this member at its URL: if this member has lost its data and has " +
+			"created a second cluster, stop it, move its data directory away, and start it with " +
+			"PONTOON_REPLACE=true while the others are running; otherwise, " + hint
 	}
 	t.Log.Error("rejected a peer of another cluster; "+hint,
 		zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),

@@ -211,7 +211,7 @@ type responses struct {
 	lostDeletes map[string]bool     // keys of deletes without a response
 	unknown     []model.EtcdRequest // requests that may have had an effect at any time
 
-	transactions map[model.ValueOrHash][]model.EtcdOperation // the operations of each, by the unique values that it puts
+	transactions map[model.ValueOrHash][]model.EtcdOperation // keyed by the unique values that each transaction puts
 }
 
 func readResponses(reports []report.ClientReport) *responses {
