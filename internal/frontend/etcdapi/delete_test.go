@@ -2,8 +2,10 @@ package etcdapi
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -40,16 +42,8 @@ func (n *testNode) wantKeys(t *testing.T, want int) {
 	}
 }
 
-// onSecondProposal calls f after a large delete has read its range, and before it is applied.
-func (n *testNode) onSecondProposal(f func()) {
-	proposals := 0
-	n.OnAccepted = func() {
-		proposals++
-		if proposals == 2 {
-			f()
-		}
-	}
-}
+// onNextProposal calls f once, after a delete has read its range and before the delete is applied.
+func (n *testNode) onNextProposal(f func()) { n.OnAccepted = sync.OnceFunc(f) }
 
 // The response contains exactly the deleted entries, even if the history keeps nothing and other clients write and use
 // up the memory in the meantime.
@@ -57,7 +51,7 @@ func TestLargeDeleteWithPrevKV(t *testing.T) {
 	n := serveLargeFolder(t)
 	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: new(history.Limits)})
 	memory := n.server.limits.Memory
-	n.onSecondProposal(func() {
+	n.onNextProposal(func() {
 		n.Apply(kv.Command{Op: kv.OpPut, Key: "0", Value: []byte("changed")}, kv.Command{Op: kv.OpPut, Key: "9new"})
 		memory.Responses.Force("", memory.Responses.Limit)
 		memory.Results.Force("", memory.Results.Limit)
@@ -101,34 +95,54 @@ func TestTooLargeDeleteIsRefused(t *testing.T) {
 	n.wantKeys(t, largeFolder)
 }
 
-// A large delete waits for memory for its response before it deletes anything.
+// A delete waits for memory for a large response before it deletes anything, even if a transaction could return the
+// entries. Otherwise, it could time out after the delete.
 func TestLargeDeleteWaitsForMemory(t *testing.T) {
-	n := serveLargeFolder(t)
-	budget := &n.server.limits.Memory.Responses
-	budget.Force("", budget.Limit)
-	c := n.dial(t, clientv3.Config{})
-	ended := make(chan error, 1)
-	go func() { ended <- errorOf(deleteFolder(t, c)) }()
-	poll.Until(t, "the delete to wait or end", func() bool { return budget.WaitingClaims()+len(ended) > 0 })
-	n.wantKeys(t, largeFolder)
+	for _, tt := range []struct{ keys, valueBytes int }{{largeFolder, 0}, {100, 1000}, {1, smallResponse}} {
+		t.Run(fmt.Sprintf("%d values of %d bytes", tt.keys, tt.valueBytes), func(t *testing.T) {
+			n := serve(t)
+			n.Apply(putsOf(tt.keys, tt.valueBytes))
+			budget := &n.server.limits.Memory.Responses
+			budget.Force("", budget.Limit)
+			c := n.dial(t, clientv3.Config{})
+			ended := make(chan error, 1)
+			go func() { ended <- errorOf(deleteFolder(t, c)) }()
+			poll.Until(t, "the delete to wait or end", func() bool { return budget.WaitingClaims()+len(ended) > 0 })
+			n.wantKeys(t, tt.keys)
 
-	budget.Release("", budget.Limit)
-	if err := <-ended; err != nil {
-		t.Errorf("the delete returned %v, want it to succeed", err)
+			budget.Release("", budget.Limit)
+			if err := <-ended; err != nil {
+				t.Errorf("the delete returned %v, want it to succeed", err)
+			}
+			n.wantKeys(t, 0)
+		})
 	}
-	n.wantKeys(t, 0)
 }
 
-// The result may need the whole budget, so the refused transaction must release its reservation.
-func TestLargeDeleteWithLittleMemory(t *testing.T) {
+// putsOf returns a command that creates keys for deleteFolder.
+func putsOf(keys, valueBytes int) kv.Command {
+	ops := make([]kv.TxnOp, keys)
+	for i := range ops {
+		ops[i] = kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(i), Value: make([]byte, valueBytes)}
+	}
+	return txnCommand(ops...)
+}
+
+// A range can look small to a member that is behind, and then exceed the limits of the transaction. The result may need
+// the whole budget, so the refused transaction must release its reservation.
+func TestDeleteThatTurnsOutLarge(t *testing.T) {
 	n := newTestNode()
 	n.startAs(t, n, func(l *frontend.Limits) {
 		l.Memory = fairshare.NewMemory(1 << 20)
 		l.MaxTimeout = poll.Timeout
 	})
-	n.fill(t, largeFolder, 0)
-	if _, err := deleteFolder(t, n.dial(t, clientv3.Config{})); err != nil {
-		t.Errorf("the delete returned %v, want it to succeed", err)
+	n.onNextProposal(func() { n.Apply(putsOf(largeFolder, 0)) })
+	resp, err := deleteFolder(t, n.dial(t, clientv3.Config{}))
+	if err != nil {
+		t.Fatalf("the delete returned %v, want it to succeed", err)
+	}
+	if len(resp.PrevKvs) != largeFolder {
+		t.Errorf("the response has %d entries, want %d", len(resp.PrevKvs), largeFolder)
 	}
 }
 
@@ -142,7 +156,7 @@ func TestRightsForLargeDelete(t *testing.T) {
 				n.Apply(kv.Command{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.GrantPermission, Role: "r", Grant: g}})
 			}
 			grant(kv.Grant{Write: true})
-			n.onSecondProposal(func() { grant(left) })
+			n.onNextProposal(func() { grant(left) })
 			if _, err := deleteFolder(t, c); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 				t.Errorf("the delete returned %v, want %v", err, rpctypes.ErrPermissionDenied)
 			}
