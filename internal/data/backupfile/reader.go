@@ -149,7 +149,7 @@ func (r *Reader) Next() (Line, error) {
 		default:
 			r.totals.Items++
 			if !l.timeToLive(r.options.Backup) {
-				problem := fmt.Sprintf("expires must be within %v, the maximum TTL of a lease", kvjson.MaxTTL)
+				problem := fmt.Sprintf("expires must be within %v, the maximum TTL in the HTTP API", kvjson.MaxTTL)
 				return l, r.json.Invalid(problem)
 			}
 			return l, nil
