@@ -95,8 +95,8 @@ func TestTooLargeDeleteIsRefused(t *testing.T) {
 	n.wantKeys(t, largeFolder)
 }
 
-// A delete waits for memory for a large response before it deletes anything, even if a transaction could return the
-// entries. Otherwise, it could time out after the delete.
+// A delete with a large response waits for memory before it deletes anything, even if a transaction could return the
+// entries. Otherwise, the request could time out after the keys are deleted.
 func TestLargeDeleteWaitsForMemory(t *testing.T) {
 	for _, tt := range []struct{ keys, valueBytes int }{{largeFolder, 0}, {100, 1000}, {1, smallResponse}} {
 		t.Run(fmt.Sprintf("%d values of %d bytes", tt.keys, tt.valueBytes), func(t *testing.T) {
