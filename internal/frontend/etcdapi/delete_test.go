@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"pontoon/internal/base/space"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -85,14 +86,29 @@ func TestLargeDeleteAsJSON(t *testing.T) {
 	n.wantKeys(t, 0)
 }
 
+// On a member with very little memory, the size limit of a range is lower for JSON clients than that of a transaction.
+// A delete with prev_kv must still succeed if its response is within the transaction's limit.
+func TestDeleteWithLittleMemory(t *testing.T) {
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(space.MinBuffer) })
+	n.Apply(putsOf(3, kv.MaxTxnReadBytes/4))
+	code, body := n.post(t, "/v3/kv/deleterange", "{\"key\":`0`,\"range_end\":`a`,\"prev_kv\":true}")
+	if entries := strings.Count(body, `"value"`); code != http.StatusOK || entries != 3 {
+		t.Errorf("the response has status %d and %d entries, want 200 and 3: %.200s", code, entries, body)
+	}
+	n.wantKeys(t, 0)
+}
+
 func TestTooLargeDeleteIsRefused(t *testing.T) {
-	n := serveLargeFolder(t)
-	n.server.limits.Memory.Responses.Limit = largeFolder*entryBytes/2 - 1
+	const keys = kv.MaxTxnReadBytes/entryBytes + 1
+	n := serve(t)
+	n.fill(t, keys, 0)
+	n.server.limits.Memory.Responses.Limit = keys*entryBytes/2 - 1
 	_, err := n.server.DeleteRange(directCall(t), parse[pb.DeleteRangeRequest](t, `key: "0" range_end: "a" prev_kv: true`))
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "nothing was deleted") {
 		t.Errorf("the delete returned %v, want an InvalidArgument error saying that nothing was deleted", err)
 	}
-	n.wantKeys(t, largeFolder)
+	n.wantKeys(t, keys)
 }
 
 // A delete with a large response waits for memory before it deletes anything, even if a transaction could return the
