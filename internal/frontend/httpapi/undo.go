@@ -11,22 +11,20 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/undo"
+	planning "pontoon/internal/data/undo"
+	"pontoon/internal/frontend/undo"
 )
 
-// undoCall is a request for /v1/undo. GET returns the plan, and POST applies it. Package undo has the rules, and
-// undosource.go finds the old versions of the keys.
+// undoCall is a request for /v1/undo. GET returns the plan, and POST applies it. Package undo has the rules.
 type undoCall struct {
-	undo.Undo
-	c    *Call
-	keys undo.Selection // empty if the request selects all keys of a change
+	undo.Finder
+	c *Call
 
 	timeout  time.Duration // for each transaction
 	reserved int           // bytes of memory for the current transaction
 	done     api.Imported
-
-	skippedUnauthenticated bool // findBackup has passed over a backup that is not authenticated
 }
 
 // serveUndo serves GET and POST /v1/undo.
@@ -71,7 +69,28 @@ func (c *Call) newUndo() (*undoCall, error) {
 		}
 	}
 
-	u := &undoCall{c: c, keys: keys, timeout: c.req.Deadline.Sub(c.start)}
+	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start)}
+	u.Finder = undo.Finder{
+		Request: &c.req,
+		Store:   c.api.backend,
+		Backups: c.api.backend.Backups(),
+		Log:     c.api.log,
+		Changes: func(h history.History) (*planning.Log, error) { return c.changeLog(h, keys) },
+	}
+	u.Query = undo.Query{
+		Keys:         keys,
+		Revision:     c.read.Revision,
+		At:           c.opt.at,
+		Change:       c.opt.change,
+		BaseRevision: c.opt.base,
+		HasTimeout:   c.opt.has(optTimeout),
+	}
+	if len(keys) == 1 && len(c.opt.watchKeys) == 1 {
+		u.OnlyKey = c.opt.watchKeys[0]
+	}
+	if c.opt.isOn(optRestore) {
+		u.Body = u.fromBody()
+	}
 	u.Overwrite = c.opt.isOn(optOverwrite)
 	u.Delete = c.opt.isOn(optDelete)
 	u.MaxBytes = c.api.limits.MaxTxnBytes
@@ -84,7 +103,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 	return u, nil
 }
 
-func (c *Call) checkUndoOptions(keys undo.Selection) error {
+func (c *Call) checkUndoOptions(keys planning.Selection) error {
 	o := &c.opt
 	switch {
 	case len(keys) == 0 && !o.has(optChange):
@@ -102,7 +121,7 @@ func (c *Call) checkUndoOptions(keys undo.Selection) error {
 }
 
 func (u *undoCall) run() error {
-	source, err := u.prepare()
+	source, err := u.Prepare()
 	if err != nil {
 		return err
 	}
@@ -110,13 +129,9 @@ func (u *undoCall) run() error {
 		return err
 	}
 	if u.Plan.Backup != nil && u.Apply == nil {
-		u.warnOfLaterValues()
+		u.WarnOfLaterValues()
 	}
 	return nil
-}
-
-func (u *undoCall) warn(format string, args ...any) {
-	u.Plan.Warnings = append(u.Plan.Warnings, fmt.Sprintf(format, args...))
 }
 
 func (u *undoCall) reserve(bytes int) error {

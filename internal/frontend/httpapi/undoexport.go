@@ -10,7 +10,7 @@ import (
 // apply any of these lines later, without the history and without the base: each line names the version it replaces.
 func (u *undoCall) export() error {
 	c := u.c
-	source, err := u.prepare()
+	source, err := u.Prepare()
 	if err != nil {
 		return err
 	}

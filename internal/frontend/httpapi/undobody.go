@@ -1,0 +1,58 @@
+package httpapi
+
+import (
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+
+	"pontoon/internal/data/backupfile"
+	"pontoon/internal/data/record"
+	"pontoon/internal/data/undo"
+	"pontoon/internal/frontend"
+)
+
+// fromBody returns the selected keys of the backup in the request's body.
+func (u *undoCall) fromBody() undo.Source {
+	c := u.c
+	source := undo.Source(func(visit func(*undo.Version) error) error {
+		// The base keeps replaced values in memory for as long as the client takes to send the body.
+		pin := frontend.NewPin(c.api.backend, &c.api.limits, func() {
+			_ = http.NewResponseController(c.w).SetReadDeadline(time.Unix(1, 0)) // fails only in tests
+		})
+		defer pin.Begin().Release()
+
+		options := backupfile.Options{Limits: u.bodyLimits(), Backup: true, Reserve: c.resizeBody}
+		lines := backupfile.NewReader(&bodyReader{c: c}, options)
+		checkProtection := sync.OnceValue(func() error { return c.checkProtection(nil) })
+		err := lines.Each(func(l backupfile.Line) error {
+			if l.Protected {
+				if err := checkProtection(); err != nil {
+					return err
+				}
+			}
+			return u.VisitIfSelected(&l, visit)
+		})
+		if errors.Is(err, errBodyStopped) {
+			return lines.Incomplete(lineText(lines.LineNumber()) + ": " + err.Error())
+		}
+		return err
+	})
+	return source.InOrder()
+}
+
+// bodyLimits returns the limits for the entries in the request's body. The client can send any body, so the limits are
+// those for its ordinary writes through either API, unless it could restore a whole backup.
+func (u *undoCall) bodyLimits() backupfile.Limits {
+	limits := backupfile.StoredLimits
+	member := &u.c.api.limits
+	switch {
+	case u.c.req.Token.Rights.Allows(record.Span{}, true):
+	case member.ServesEtcd:
+		limits.ValueBytes = max(member.MaxValueBytes, int64(member.MaxEtcdRequest()))
+	default:
+		limits.KeyBytes = member.MaxKeyBytes
+		limits.ValueBytes = member.MaxValueBytes
+	}
+	return limits
+}
