@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -143,12 +142,11 @@ func (s *Schedule) Open(ctx context.Context, b api.Backup) (io.ReadCloser, error
 	if err != nil {
 		return nil, err
 	}
-	content := bufio.NewReader(reader{ctx, stored})
-	head, err := content.Peek(len(ageHeader))
-	if string(head) == ageHeader {
+	content, encrypted, err := decode(reader{ctx, stored})
+	if encrypted {
 		err = frontend.ErrEncrypted
 	}
-	if err != nil && !errors.Is(err, io.EOF) { // the caller notices if the backup is incomplete
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", b.Name, err), stored.Close())
 	}
 	return readCloser{content, stored}, nil

@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"pontoon/internal/base/bom"
+	"pontoon/internal/base/textfile"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -191,15 +191,12 @@ func trustedAuthorities() (*x509.CertPool, error) {
 	if file == "" {
 		return nil, nil
 	}
-	pem, err := os.ReadFile(file)
+	pem, err := textfile.Read(file)
 	if err != nil {
 		return nil, err
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(pem) {
-		if err := bom.Check(pem); err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
-		}
 		return nil, fmt.Errorf("%s has no certificate in PEM format", file)
 	}
 	return roots, nil
