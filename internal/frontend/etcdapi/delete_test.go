@@ -103,7 +103,7 @@ func TestTooLargeDeleteIsRefused(t *testing.T) {
 	const keys = kv.MaxTxnReadBytes/entryBytes + 1
 	n := serve(t)
 	n.fill(t, keys, 0)
-	n.server.limits.Memory.Responses.Limit = keys*entryBytes/2 - 1
+	n.limitRanges((keys - 1) * entryBytes)
 	_, err := n.server.DeleteRange(directCall(t), parse[pb.DeleteRangeRequest](t, `key: "0" range_end: "a" prev_kv: true`))
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "nothing was deleted") {
 		t.Errorf("the delete returned %v, want an InvalidArgument error saying that nothing was deleted", err)
