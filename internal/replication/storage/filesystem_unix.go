@@ -18,16 +18,19 @@ const (
 	// noInodesGrace is how long inodes may be missing: other programs may use up the last ones for
 	// a moment, and the next segment of the log already exists.
 	noInodesGrace = time.Second
+	// unlimitedBytes is the free space of a file system that reports no size, such as ramfs, tmpfs without a limit, and
+	// some network file systems. It is small enough for JSON parsers that use floating point.
+	unlimitedBytes = 1 << 50
 )
 
-// statFileSystem returns the size of the file system in bytes, and how many this process can still write. None are free
-// if inodes have been missing for longer than noInodesGrace.
+// statFileSystem returns the size of the file system in bytes, or 0 if it reports none, and how many bytes this process
+// can still write. None are free if inodes have been missing for longer than noInodesGrace.
 func (s *Store) statFileSystem() (size, free int64, err error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(s.Dir, &st); err != nil {
 		return 0, 0, err
 	}
-	size = int64(st.Blocks) * int64(st.Bsize)
+	size = int64(st.Blocks) * blockBytes(&st)
 	if hasInodes(&st) {
 		s.noInodesSince.Store(0)
 	} else {
@@ -37,7 +40,14 @@ func (s *Store) statFileSystem() (size, free int64, err error) {
 			return size, 0, nil
 		}
 	}
-	return size, int64(st.Bavail) * int64(st.Bsize), nil
+	return size, availableBytes(&st), nil
+}
+
+func availableBytes(st *syscall.Statfs_t) int64 {
+	if st.Blocks == 0 {
+		return unlimitedBytes
+	}
+	return int64(st.Bavail) * blockBytes(st)
 }
 
 func hasInodes(st *syscall.Statfs_t) bool {
@@ -53,7 +63,7 @@ func FreeSpace(dir string) (int64, error) {
 	if !hasInodes(&st) {
 		return 0, nil
 	}
-	return int64(st.Bavail) * int64(st.Bsize), nil
+	return availableBytes(&st), nil
 }
 
 // Contains reports whether dir is on the file system of the data directory, or would be if it were created.
@@ -70,10 +80,8 @@ func (s *Store) Contains(dir string) bool {
 // network file systems report no size.
 func hasLessThan(f *os.File, n int64) bool {
 	var st syscall.Statfs_t
-	if err := syscall.Fstatfs(int(f.Fd()), &st); err != nil || st.Blocks == 0 {
-		return false
-	}
-	return int64(st.Bavail)*int64(st.Bsize) < n
+	err := syscall.Fstatfs(int(f.Fd()), &st)
+	return err == nil && availableBytes(&st) < n
 }
 
 // syncAll syncs all file systems.
