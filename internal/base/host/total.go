@@ -16,6 +16,10 @@ import (
 func TotalMemory(root fs.FS) int64 {
 	goLimit := uint64(debug.SetMemoryLimit(-1)) // -1 only reads the limit, which is math.MaxInt64 if there is none
 	total := min(goLimit, throttleLimit(root))
+	// An LXC container may not see the control group with its limit, and memlimit.FromSystem returns the host's memory.
+	if kib, ok := readNumber(root, "proc/meminfo", "MemTotal:"); ok && kib > 0 {
+		total = min(total, uint64(kib)<<10)
+	}
 	for _, limit := range []memlimit.Provider{memlimit.FromCgroup, memlimit.FromSystem} {
 		if n, err := limit(); err == nil { // errors mean "no limit" or "no control groups"
 			total = min(total, n)

@@ -17,6 +17,10 @@ func TestTotal(t *testing.T) {
 	if got := TotalMemory(high); got != 80000 {
 		t.Errorf("%d bytes with a memory.high of 80000", got)
 	}
+	lxc := fstest.MapFS{"proc/meminfo": {Data: []byte("MemTotal:          65536 kB\nMemFree:    1 kB\n")}}
+	if got := TotalMemory(lxc); got != 64<<20 {
+		t.Errorf("%d bytes with a MemTotal of 64 MiB", got)
+	}
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(machine / 2))
 	if got := TotalMemory(fstest.MapFS{}); got != machine/2 {
 		t.Errorf("%d bytes with a GOMEMLIMIT of %d", got, machine/2)
