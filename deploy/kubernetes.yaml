@@ -106,6 +106,8 @@ spec:
           imagePullPolicy: IfNotPresent
           resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
           securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resizePolicy: # a member reads its memory limit only when it starts
+            - {resourceName: memory, restartPolicy: RestartContainer}
           args:
             - --cluster=https://pontoon-1.pontoon-members:12379,https://pontoon-2.pontoon-members:12379,https://pontoon-3.pontoon-members:12379
             - --allowed-hosts=pontoon,pontoon.$(NAMESPACE),pontoon.$(NAMESPACE).svc,pontoon.$(NAMESPACE).svc.cluster.local,pontoon-members,pontoon-members.$(NAMESPACE),pontoon-members.$(NAMESPACE).svc,pontoon-members.$(NAMESPACE).svc.cluster.local,$(POD).pontoon-members,$(POD).pontoon-members.$(NAMESPACE),$(POD).pontoon-members.$(NAMESPACE).svc,$(POD).pontoon-members.$(NAMESPACE).svc.cluster.local

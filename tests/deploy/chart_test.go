@@ -74,6 +74,7 @@ func TestChartUsesValues(t *testing.T) {
 		"--values testdata/chart/all.yaml": {
 			`pontoon:1"`,
 			"replicas: 5",
+			"{resourceName: memory, restartPolicy: RestartContainer}",
 			`secretName: "my-secret"`,
 			"--backup-dir=s3://my-backups/pontoon",
 			"--backup-recipient=age1abc",

@@ -55,6 +55,8 @@ spec:
       containers:
         - name: pontoon
           {{- include "pontoon.containerSettings" . | nindent 10 }}
+          resizePolicy: # a member reads its memory limit only when it starts
+            - {resourceName: memory, restartPolicy: RestartContainer}
           args:
             - --cluster={{ include "pontoon.urls" (list . 12379) }}
             - --allowed-hosts={{ include "pontoon.hosts" (list . "$(NAMESPACE)" "$(POD)") }}
