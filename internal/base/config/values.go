@@ -3,12 +3,11 @@ package config
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/pflag"
 	"go.uber.org/zap/zapcore"
 )
@@ -84,20 +83,19 @@ func (d *duration) Set(s string) error {
 	return err
 }
 
-// SizeVar is like fs.Int64Var, for a number of bytes with an optional suffix KiB, MiB or GiB.
+// SizeVar is like fs.Int64Var, for a number of bytes with an optional unit.
 func SizeVar(fs *pflag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value
 	fs.Var((*byteSize)(p), name, usage)
 }
 
-// byteSize is a flag value: a number of bytes, with an optional suffix KiB, MiB or GiB.
+// byteSize is a flag value: a number of bytes with an optional unit, in either case. MiB and Mi are binary units, and MB
+// and M are decimal ones. Members compare the results of String, so its format must not change.
 type byteSize int64
 
 var sizeUnits = []string{"", "KiB", "MiB", "GiB"} // each is 1024 times the previous one
 
 const maxByteSize = 1 << 62
-
-var errInvalidSize = errors.New("must be a size such as 65536, 512KiB or 64MiB")
 
 func (b *byteSize) String() string {
 	n := int64(*b)
@@ -112,17 +110,15 @@ func (b *byteSize) String() string {
 func (*byteSize) Type() string { return "size" }
 
 func (b *byteSize) Set(s string) error {
-	number := strings.TrimRightFunc(s, unicode.IsLetter)
-	unit := slices.Index(sizeUnits, s[len(number):])
-	n, err := strconv.ParseInt(number, 10, 64)
-	if err != nil || unit < 0 || n < 0 {
-		return errInvalidSize
+	// ParseBytes would read 1,5GiB as 15 GiB, and 65.536 as 65 bytes.
+	hasUnit := strings.ContainsAny(strings.ToLower(s), "kmgtpe")
+	if strings.Contains(s, ",") || (strings.Contains(s, ".") && !hasUnit) {
+		return errors.New("the separator is ambiguous; write a size such as 65536 or 1.5GiB")
 	}
-
-	bytesPerUnit := int64(1) << (10 * unit)
-	if n > maxByteSize/bytesPerUnit {
-		return errInvalidSize
+	n, err := humanize.ParseBytes(strings.TrimPrefix(s, "+"))
+	if err != nil || n > maxByteSize {
+		return errors.New("must be a size such as 65536, 512KiB, 64MB or 1.5GiB")
 	}
-	*b = byteSize(n * bytesPerUnit)
+	*b = byteSize(n)
 	return nil
 }
