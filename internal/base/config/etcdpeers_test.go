@@ -12,6 +12,7 @@ const peerFiles = " --peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=
 // Invalid settings for the first start are an error only when they are applied.
 func TestFirstStartRefusals(t *testing.T) {
 	const onlyHTTPS = " --listen-peer-urls=https://a:1" + peerFiles
+	const twice = "--initial-cluster=default=http://a:1,default=http://b:1"
 	for args, want := range map[string]string{
 		"--discovery=https://a/b":                       "list the members in --initial-cluster",
 		"--discovery-srv=a":                             "cannot honor --discovery-srv",
@@ -20,7 +21,15 @@ func TestFirstStartRefusals(t *testing.T) {
 		"--initial-advertise-peer-urls=a":               "is not http://host:port",
 		"--initial-advertise-peer-urls=unix://a:1":      "only over TCP",
 		"--initial-cluster=default=http://a:1,b=http://b:1 --listen-peer-urls=unix://a:1": "must have an http URL",
-		"--initial-cluster=default":                                     "is not NAME=URL",
+		"--initial-cluster=default":                                        "is not NAME=URL",
+		"--initial-cluster=":                                               "the list is empty",
+		"--initial-cluster=,":                                              "the list is empty",
+		"--initial-cluster==http://localhost:2380":                         "has no name",
+		"--initial-cluster=default=http://a:1,=http://b:1":                 "has no name",
+		twice + " --name=renamed --initial-advertise-peer-urls=http://a:1": "does not advertise http://b:1",
+		twice: "does not advertise http://a:1",
+		twice + " --initial-advertise-peer-urls=http://a:1":             "does not advertise http://b:1",
+		twice + " --initial-advertise-peer-urls=http://b:1,http://c:1":  "does not advertise http://a:1",
 		"--initial-cluster=a=http://a:1":                                "does not contain this member",
 		"--initial-cluster=default=http://a:1,b=https://A:1":            "default and b both have the address a:1",
 		"--initial-advertise-peer-urls=https://a:1":                     "must have an https URL",
@@ -32,6 +41,21 @@ func TestFirstStartRefusals(t *testing.T) {
 			continue
 		}
 		wantUsageError(t, args, c.ApplyFirstStart(), want)
+	}
+}
+
+func TestFirstStartAcceptsLists(t *testing.T) {
+	const twoURLs = "--initial-advertise-peer-urls=http://b:1,http://a:1 --initial-cluster=default=http://A:1/,default=http://b:1"
+	for args, members := range map[string]int{
+		"":                                     1,
+		twoURLs:                                1,
+		twoURLs + ",x=http://c:1,x=http://d:1": 2,
+		"--initial-advertise-peer-urls=http://10.0.0.1:1 --initial-cluster=default=http://a:1": 1,
+	} {
+		c, err := parseAsEtcd(args, "ETCD_INITIAL_CLUSTER=") // like etcd, Pontoon ignores an empty variable
+		if err != nil || len(c.Cluster) != members {
+			t.Errorf("%q gives the members %v with error %v, want %d", args, c.Cluster, err, members)
+		}
 	}
 }
 
