@@ -133,3 +133,53 @@ func TestMalformedTokens(t *testing.T) {
 		}
 	}
 }
+
+func TestTokenNeedsTLSOrExplicitHTTP(t *testing.T) {
+	for endpoint, accepted := range map[string]bool{
+		"10.0.0.1:9121":             false,
+		"kv.example:9121":           false,
+		"[fd00::1]:9121":            false,
+		"localhost.example:9121":    false,
+		"127.0.0.1.example:9121":    false,
+		"127.0.0.1:1@10.0.0.1:9121": false,
+		"http://10.0.0.1:9121":      true,
+		"https://10.0.0.1:9121":     true,
+		"localhost:9121":            true,
+		"127.0.0.2:9121":            true,
+		"[::1]:9121":                true,
+	} {
+		endpoints := []string{"127.0.0.1:9121", endpoint}
+		if _, err := New(Options{Endpoints: endpoints, Token: "ptn_a"}); (err == nil) != accepted {
+			t.Errorf("a token for %s: the error is %v, want it to be accepted: %v", endpoint, err, accepted)
+		}
+		if _, err := New(Options{Endpoints: endpoints, Token: "ptn_a", TLS: &tls.Config{}}); err != nil {
+			t.Errorf("a token for %s, with TLS: %v", endpoint, err)
+		}
+	}
+}
+
+// A client without a token works with HOST:PORT, but neither sends a password there nor gets a token from there.
+func TestLoginNeedsTLSOrExplicitHTTP(t *testing.T) {
+	for endpoint, accepted := range map[string]bool{"a:1": false, "http://a:1": true} {
+		c, err := New(Options{Endpoints: []string{endpoint}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		f := &fake{members: map[string]member{"a:1": responds(200, "{}")}}
+		c.credentials.Store(&credentials{transport: f})
+
+		_, loginErr := c.Login(t.Context(), "root", "swordfish")
+		createErr := c.Do(t.Context(), http.MethodPost, "/v1/tokens", nil, nil)
+		for _, err := range []error{loginErr, createErr} {
+			if (err == nil) != accepted || (err != nil && !strings.Contains(err.Error(), "use http://a:1")) {
+				t.Errorf("%s: the error is %v, want the request to be accepted: %v", endpoint, err, accepted)
+			}
+		}
+		if !accepted && len(f.asked()) > 0 {
+			t.Errorf("%s received the requests %q, want none", endpoint, f.asked())
+		}
+		if _, err := c.Put(t.Context(), "k", nil, nil); err != nil {
+			t.Errorf("a put without credentials to %s: %v", endpoint, err)
+		}
+	}
+}

@@ -102,9 +102,18 @@ func (r *request) set(name, value string) {
 
 func (r *request) isRead() bool { return r.method == http.MethodGet || r.method == http.MethodHead }
 
+// obtainsToken reports whether the response may contain a token, and the request a password.
+func (r *request) obtainsToken() bool {
+	isAboutCredentials := strings.HasPrefix(r.path, "/v1/tokens") || strings.HasPrefix(r.path, "/v3/auth/")
+	return r.method == http.MethodPost && isAboutCredentials
+}
+
 // send sends the request to one member after the other, until one of them responds with a final
 // result or the time is over.
 func (c *Client) send(ctx context.Context, r *request) error {
+	if c.clearText != nil && r.obtainsToken() {
+		return c.clearText
+	}
 	start := time.Now()
 	deadline, bounded := ctx.Deadline()
 	if !bounded {
