@@ -183,3 +183,11 @@ func TestLoginNeedsTLSOrExplicitHTTP(t *testing.T) {
 		}
 	}
 }
+
+func TestUpdateKeepsLease(t *testing.T) {
+	c, f := newFake(t, responds(200, `{"key":"k","value":"a","mod_revision":5,"lease":"42"}`))
+	_, err := c.Update(t.Context(), "k", func(value []byte) ([]byte, error) { return value, nil })
+	if want := "a PUT /v1/kv/k?lease=42"; err != nil || !slices.Contains(f.asked(), want) {
+		t.Errorf("Update returned %v after the requests %q, want the request %q", err, f.asked(), want)
+	}
+}
