@@ -98,8 +98,20 @@ type portClient struct {
 	header http.Header
 }
 
-// open sends a request. The caller closes the body of the response.
+// open sends a request, and repeats a read with POST if the member demands that. The caller closes the body of the
+// response.
 func (c portClient) open(method, target, body string) *http.Response {
+	c.t.Helper()
+	resp := c.openOnce(method, target, body)
+	if resp.Header.Get(api.ReadWithHeader) == "" {
+		return resp
+	}
+	resp.Body.Close()
+	path, query, _ := strings.Cut(target, "?")
+	return c.openOnce(http.MethodPost, path+"?"+strings.TrimSuffix(api.ReadOption+"&"+query, "&"), body)
+}
+
+func (c portClient) openOnce(method, target, body string) *http.Response {
 	c.t.Helper()
 	req, err := http.NewRequestWithContext(c.t.Context(), method, c.url+target, strings.NewReader(body))
 	must(c.t, err)
@@ -385,6 +397,56 @@ func TestEtcdPortOmitsCalls(t *testing.T) {
 			t.Errorf("%s on the etcd port returned %d %s, want 404", request, status, line)
 		}
 	}
+}
+
+// A proxy that forwards only GET and HEAD reaches no key, whatever its clients add to their requests.
+func TestEtcdPortRevealsNoKeysToGet(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	for _, c := range []portClient{m.portClient, m.as("proxy")} {
+		c.header = http.Header{"X-Http-Method-Override": {"POST"}, api.ReadWithHeader: {"POST"}}
+		for target, want := range map[string]int{
+			"/v1/kv":                         http.StatusMethodNotAllowed,
+			"/v1/kv?method=GET":              http.StatusMethodNotAllowed,
+			"/v1/kv?method=POST":             http.StatusMethodNotAllowed,
+			"/v1/kv/app/a":                   http.StatusMethodNotAllowed,
+			"/v1/kv/missing":                 http.StatusMethodNotAllowed,
+			"/v1/watch?initial=true":         http.StatusMethodNotAllowed,
+			"/v1/changes":                    http.StatusMethodNotAllowed,
+			"/v1/undo?prefix=app&revision=1": http.StatusMethodNotAllowed,
+			"/v1/backups":                    http.StatusMethodNotAllowed,
+			"/v1/whoami":                     http.StatusMethodNotAllowed,
+			"/v3/kv/range":                   http.StatusNotFound,
+			"/v1/status":                     http.StatusOK,
+			"/v1/members":                    http.StatusOK,
+			"/metrics":                       http.StatusOK,
+		} {
+			for _, method := range []string{http.MethodGet, http.MethodHead} {
+				resp := c.openOnce(method, target, "")
+				resp.Body.Close()
+				if resp.StatusCode != want {
+					t.Errorf("%s %s%s returned %s, want %d", method, c.url, target, resp.Status, want)
+				}
+			}
+		}
+	}
+}
+
+// A POST request that stands for a read changes nothing, not even on a port that does not know its option.
+func TestReadWithPostChangesNothing(t *testing.T) {
+	s, etcdPort := startMember(t, []string{"etcd", "--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0"},
+		"PONTOON_LISTEN_CLIENT=127.0.0.1:0")
+	clientPort := etcdPort
+	clientPort.url = s.self.ClientURL
+	etcdPort.etcd(`kv/deleterange {"key":<app/a>}`)
+
+	const plan = "POST /v1/undo?key=app/a&revision=2&" + api.ReadOption
+	if status, line := etcdPort.send(plan); status != http.StatusOK {
+		t.Errorf("the etcd port returned %d %s, want 200", status, line)
+	}
+	if status, line := clientPort.send(plan); status != http.StatusBadRequest {
+		t.Errorf("the client port returned %d %s, want 400", status, line)
+	}
+	wantCommand(t, "get app/a --endpoints "+etcdPort.url, 4, "does not exist")
 }
 
 func TestEtcdPortRejectsWebPages(t *testing.T) {

@@ -37,6 +37,8 @@ const (
 
 	minRetryDelay = 50 * time.Millisecond // after all members have failed
 	maxRetryDelay = time.Second
+
+	maxErrorBytes = 64 << 10 // how much of an error response is read
 )
 
 // Error is an error response. Its Status is 0 if there was no response.
@@ -101,6 +103,14 @@ func (r *request) set(name, value string) {
 }
 
 func (r *request) isRead() bool { return r.method == http.MethodGet || r.method == http.MethodHead }
+
+// asPost returns a read in the form that etcd's client URL requires.
+func (r *request) asPost() *request {
+	post := *r
+	post.method = http.MethodPost
+	post.query = strings.TrimPrefix(r.query+"&"+api.ReadOption, "&")
+	return &post
+}
 
 // obtainsToken reports whether the response may contain a token, and the request a password.
 func (r *request) obtainsToken() bool {
@@ -414,6 +424,11 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 		return transportError(endpoint, err)
 	}
 	defer resp.Body.Close()
+	if r.isRead() && resp.Header.Get(api.ReadWithHeader) == http.MethodPost {
+		// The client does not remember this response, because the next request may reach an older member.
+		_, _ = io.CopyN(io.Discard, resp.Body, maxErrorBytes) // only so that the connection can be reused
+		return c.roundTrip(ctx, creds, r.asPost(), endpoint, timer)
+	}
 	timer.Stop()
 	startIdle := func() { timer.Reset(cmp.Or(r.idleTimeout, maxAttemptTimeout)) }
 	body := &timedBody{resp.Body, startIdle, stop}
@@ -449,7 +464,7 @@ func transportError(endpoint string, err error) error {
 // readError reads a response other than 2xx. If it is not in Pontoon's format, it comes from a
 // proxy or from another server.
 func readError(resp *http.Response, body io.Reader) error {
-	text, err := io.ReadAll(io.LimitReader(body, 64<<10))
+	text, err := io.ReadAll(io.LimitReader(body, maxErrorBytes))
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,8 @@ import (
 // remain:
 //
 //   - Only the calls in etcdPortCalls are served.
+//   - Reads of keys use POST, like all of etcd's calls. A proxy that forwards only GET, for example to expose the
+//     metrics, therefore reaches no key. A required header would not do, because the proxy's clients could send it.
 //   - Backups of users and whole restores require all rights (checkEtcdPortRights).
 //   - A put requires the right to read its key (checkPutsAreReadable).
 //   - A restore creates no tokens other than users and roles (hasOnlyUsers).
@@ -27,18 +29,19 @@ import (
 
 // etcdPortCalls lists the calls that the etcd port serves, by the first segment of their path after /v1. The comments
 // name the calls of etcd's API that need the same rights. Compare the rights in the same way before you add a row.
-var etcdPortCalls = map[string]struct{ readOnly bool }{
-	"kv":           {},               // Range, Put, DeleteRange, Snapshot
-	"txn":          {},               // Txn
-	"watch":        {},               // Watch
-	"undo":         {},               // Range at an older revision, and Txn
-	"changes":      {},               // Watch from an older revision, and Compact
-	"backups":      {readOnly: true}, // Range over all keys, which counts them
-	"status":       {readOnly: true}, // Status
-	"members":      {readOnly: true}, // MemberList; etcd's API cannot force a removal or choose an ID
-	"leader":       {readOnly: true}, // Status and MemberList
-	"whoami":       {readOnly: true}, // UserGet and RoleGet for the client's own user
-	"openapi.json": {readOnly: true}, // contains nothing about the cluster
+// Set allowsGet only if the responses reveal no key, value or prefix.
+var etcdPortCalls = map[string]struct{ readOnly, allowsGet bool }{
+	"kv":           {},                                // Range, Put, DeleteRange, Snapshot
+	"txn":          {},                                // Txn
+	"watch":        {},                                // Watch
+	"undo":         {},                                // Range at an older revision, and Txn
+	"changes":      {},                                // Watch from an older revision, and Compact
+	"backups":      {readOnly: true},                  // Range over all keys, which counts them
+	"whoami":       {readOnly: true},                  // UserGet and RoleGet for the client's own user
+	"status":       {readOnly: true, allowsGet: true}, // Status
+	"members":      {readOnly: true, allowsGet: true}, // MemberList; etcd's API cannot force a removal or choose an ID
+	"leader":       {readOnly: true, allowsGet: true}, // Status and MemberList
+	"openapi.json": {readOnly: true, allowsGet: true}, // contains nothing about the cluster
 }
 
 const (
@@ -48,13 +51,21 @@ const (
 		"(--cert and --key)"
 )
 
+// etcdPortKey marks the context of a request on the etcd port. Its value is the method that the client has sent.
 type etcdPortKey struct{}
 
 // OnEtcdPort returns the handler for /v1 on the etcd port. h must come from New. It may serve the client port too, and
-// its limits then apply to both ports together.
+// its limits then apply to both ports together. A POST request with api.ReadOption reaches h as a GET request.
 func OnEtcdPort(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), etcdPortKey{}, true)))
+		r = r.WithContext(context.WithValue(r.Context(), etcdPortKey{}, r.Method))
+		options := strings.Split(r.URL.RawQuery, "&")
+		if i := slices.Index(options, api.ReadOption); i >= 0 && r.Method == http.MethodPost {
+			r.Method = http.MethodGet
+			r.URL = new(*r.URL) // the original request shares it
+			r.URL.RawQuery = strings.Join(slices.Delete(options, i, i+1), "&")
+		}
+		h.ServeHTTP(w, r)
 	})
 }
 
@@ -83,14 +94,25 @@ func (c *Call) checkEtcdPortCall() error {
 	name, _, _ := strings.Cut(rest, "/")
 	call, listed := etcdPortCalls[name]
 	refusesChange := call.readOnly && c.mutates()
-	if isV1 && listed && !refusesChange {
+	if !isV1 || !listed || refusesChange {
+		return &errs.Error{
+			Err:    errs.PathNotFound,
+			Detail: "the etcd port does not serve " + c.r.Method + " " + c.route.path,
+			Hint:   "use etcdctl for leases, locks, users and changes to the members, or " + openClientPort,
+		}
+	}
+
+	wasPosted := c.r.Context().Value(etcdPortKey{}) == http.MethodPost
+	if c.mutates() || call.allowsGet || wasPosted {
 		return nil
 	}
-	return &errs.Error{
-		Err:    errs.PathNotFound,
-		Detail: "the etcd port does not serve " + c.r.Method + " " + c.route.path,
-		Hint:   "use etcdctl for leases, locks, users and changes to the members, or " + openClientPort,
+	c.w.Header().Set(api.ReadWithHeader, http.MethodPost)
+	failure := &errs.Error{
+		Err:    errs.MethodNotAllowed,
+		Detail: "like etcd, this port reveals no keys to " + c.r.Method + " requests",
+		Hint:   "upgrade Pontoon's commands or Go client; with another client, use POST and the query option " + api.ReadOption,
 	}
+	return &httpError{err: failure, allow: http.MethodPost}
 }
 
 // checkEtcdPortOrigin applies the origin check for writes to reads too. All of etcd's JSON calls use POST, so they do
