@@ -5,13 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	"pontoon/api"
-	"pontoon/internal/base/bom"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/base/textfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/record"
@@ -27,9 +29,11 @@ func Verify(backup io.Reader) (api.Trailer, error) {
 func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
 	err := r.Each(visit)
+	if errors.Is(err, ErrNotExport) {
+		return api.Trailer{}, fmt.Errorf("%w; %s", err, ErrNotExport.Hint)
+	}
 	if _, invalid := errors.AsType[*errs.Error](err); invalid {
-		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one; "+
-			`if the file is not from pontoon backup, see "Import from etcd or Consul" in docs/recipes.md`, err)
+		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
 	}
 	if err != nil {
 		return api.Trailer{}, err
@@ -80,12 +84,30 @@ var ErrJoinedLines = &errs.Error{
 	Hint:   "send the file with curl --data-binary, because -d removes the line breaks",
 }
 
-// NewReader returns a Reader for the lines in src.
+// ErrNotExport is the error for input whose first line does not even resemble an entry, a token or a trailer.
+var ErrNotExport = &errs.Error{
+	Err:    errs.BadRequest,
+	Detail: "the file is not an export or a backup of Pontoon, which is UTF-8 with one JSON object per line",
+	Hint: "for a directory or the output of Consul or etcdctl, use pontoon apply; " +
+		"to store a file as one value, use pontoon put KEY < FILE",
+}
+
+// errUTF16 is for backups only. A user can check the values in an import, but trusts a backup to be exact.
+var errUTF16 = &errs.Error{
+	Err:    errs.BadRequest,
+	Detail: "the backup is in UTF-16, as PowerShell writes redirected output, which can also change values",
+	Hint:   "write the backup with pontoon backup FILE",
+}
+
+// NewReader returns a Reader for the lines in src. It ignores a byte order mark, and converts an import from UTF-16.
 func NewReader(src io.Reader, o Options) *Reader {
 	// The longest line has the longest key and value, with each byte escaped as \u0001.
 	const otherFields = 4 << 10
 	longest := 6*(int(o.Limits.ValueBytes)+o.Limits.KeyBytes) + otherFields
 
+	if !o.Backup {
+		src = textfile.NewReader(src)
+	}
 	r := &Reader{options: o, lines: newLineReader(src, longest)}
 	if o.Reserve != nil {
 		r.lines.reserve = o.Reserve
@@ -171,12 +193,14 @@ func (r *Reader) parseNext() (Line, error) {
 	if r.totals.End {
 		return Line{}, r.json.Invalid("unexpected line after the end of the export")
 	}
-	if r.number == 1 {
-		if err := bom.Check(text); err != nil {
-			return Line{}, r.json.Invalid(err.Error())
-		}
-	}
 	l, err := parseLine(&r.json, &r.options.Limits)
+	isFirst := r.totals.Items+r.totals.Tokens == 0
+	if err != nil && isFirst && !exportLine.Match(text) {
+		if bytes.HasPrefix(text, []byte("\xff\xfe")) || bytes.HasPrefix(text, []byte("\xfe\xff")) {
+			return l, errUTF16
+		}
+		return l, ErrNotExport
+	}
 	if err != nil && r.lines.unterminated && r.options.Backup {
 		return l, r.Incomplete(fmt.Sprintf("line %d is truncated", r.number))
 	}
@@ -184,10 +208,17 @@ func (r *Reader) parseNext() (Line, error) {
 	return l, err
 }
 
+// exportLine matches a line that may be invalid or truncated, but is meant to be in this format: an object with a field
+// of this format before any nested value, or one that ends within the name of its first field.
+var exportLine = regexp.MustCompile(`^\s*\{([^{[]*"(` + strings.Join(lineFields, "|") + `)"|"\w*$)`)
+
 // nextText returns the text of the next line that is not blank.
 func (r *Reader) nextText() ([]byte, error) {
 	for {
 		text, err := r.lines.next()
+		if r.number == 0 {
+			text = bytes.TrimPrefix(text, []byte("\ufeff"))
+		}
 		r.joined = r.number == 0 && hasJoinedObjects(text)
 		if err == io.EOF {
 			return nil, err

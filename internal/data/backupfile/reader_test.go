@@ -1,31 +1,62 @@
 package backupfile
 
 import (
-	"os"
+	"errors"
 	"strings"
 	"testing"
+
+	"golang.org/x/text/encoding/unicode"
 )
 
-// The error for a file from another store names a section that exists.
-func TestForeignFileRefersToRecipe(t *testing.T) {
-	const section = "Import from etcd or Consul"
-	_, err := Verify(strings.NewReader(`[{"Key": "a", "Value": "Yg=="}]` + "\n"))
-	if err == nil || !strings.Contains(err.Error(), section) {
-		t.Errorf("Verify returned %v, want an error that mentions %q", err, section)
-	}
-
-	recipes, err := os.ReadFile("../../../docs/recipes.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(string(recipes), "## "+section+"\n") {
-		t.Errorf("docs/recipes.md has no section %q", section)
+func TestFileThatIsNotAnExport(t *testing.T) {
+	for text, want := range map[string]bool{
+		`[{"Key": "a", "Value": "Yg=="}]` + "\n":                          true,
+		"[\n\t{\n\t\t\"key\": \"a\"\n\t}\n]\n":                            true,
+		`{"header":{"revision":9},"kvs":[{"key":"YQ==","value":"Yg=="}]}`: true,
+		"{\n  \"port\": 80\n}\n":                                          true,
+		`{"port":80}`:                                                     true,
+		"port: 80":                                                        true,
+		"\x89PNG\r\n":                                                     true,
+		`{"ke`:                                                            false,
+		`{"key":"a","val`:                                                 false,
+		`{"kye":"a","value":"b"}` + "\n":                                  false,
+		`{"key":"a","value":"b"}` + "\nport: 80\n":                        false,
+	} {
+		_, err := Verify(strings.NewReader(text))
+		if err == nil || errors.Is(err, ErrNotExport) != want || strings.Contains(err.Error(), "pontoon apply") != want {
+			t.Errorf("Verify(%q) returned %v; want an error that says that it is not an export: %t", text, err, want)
+		}
 	}
 }
 
-func TestReaderNamesByteOrderMark(t *testing.T) {
-	_, err := NewReader(strings.NewReader("\ufeff"+`{"key":"k","value":"v"}`), Options{Limits: StoredLimits}).Next()
-	if want := "byte order mark"; err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("reading the first line returns %v, want an error with %q", err, want)
+func TestFilesFromWindows(t *testing.T) {
+	const text = `{"key":"city","value":"Zürich"}` + "\r\n" + `{"end":true,"items":1,"revision":2}` + "\r\n"
+	inUTF16, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, test := range []struct {
+		name, text string
+		backup     bool
+		want       string // the value, or a part of the error
+	}{
+		{"an import with a mark", "\ufeff" + text, false, "Zürich"},
+		{"a backup with a mark", "\ufeff" + text, true, "Zürich"},
+		{"an import in UTF-16", inUTF16, false, "Zürich"},
+		{"a backup in UTF-16", inUTF16, true, "is in UTF-16"},
+		{"invalid UTF-8 after a mark", "\ufeff" + strings.ReplaceAll(text, "ü", "\xfc"), false, "UTF-8"},
+	} {
+		var got string
+		r := NewReader(strings.NewReader(test.text), Options{Limits: StoredLimits, Backup: test.backup})
+		err := r.Each(func(l Line) error {
+			got = string(l.Value)
+			return nil
+		})
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, test.want) {
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		}
 	}
 }

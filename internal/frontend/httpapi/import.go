@@ -349,6 +349,8 @@ func (im *importer) stopped(line int64, err error) error {
 		failure.Hint = problem.Hint
 	} else if errors.Is(err, backupfile.ErrJoinedLines) {
 		failure.Hint = backupfile.ErrJoinedLines.Hint
+	} else if errors.Is(err, backupfile.ErrNotExport) {
+		failure.Hint = backupfile.ErrNotExport.Hint
 	} else if im.restore {
 		failure.Hint = restoreHint(&problem)
 	} else if !errors.Is(err, errs.Incomplete) {
