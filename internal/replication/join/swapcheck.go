@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -21,6 +23,25 @@ import (
 
 func leftUnchanged(err error) error {
 	return fmt.Errorf("%w: etcd's data was left unchanged: %w", storage.ErrRefused, err)
+}
+
+// CheckLauncher returns an error if Gardener's sidecar etcd-backup-restore manages the data directory. The sidecar takes
+// Pontoon's files for a corrupt database, and deletes them before the next start. It marks its volume with a file.
+//
+// A member that already has its own data always starts: that data would not exist if the sidecar were still running.
+// The check must run before the data directory is opened, so that a refusal leaves no files behind.
+func CheckLauncher(cfg *config.Config) error {
+	dir := cfg.FlagDataDir()
+	mark := filepath.Join(dir, "..", "safe_guard")
+	if _, err := os.Lstat(mark); err != nil || cfg.EtcdDir == "" { // an inaccessible directory is reported when it is opened
+		return nil
+	}
+	located, err := config.LocateData(dir)
+	if hasOwnData := located != dir; hasOwnData || err != nil {
+		return err
+	}
+	return fmt.Errorf("%s shows that Gardener's sidecar etcd-backup-restore manages this member, and the sidecar would "+
+		"delete Pontoon's data at the next start; keep using etcd, or remove the sidecar and then that file", mark)
 }
 
 // etcdCanContinue reports whether etcd could be started again instead of this member. That is no longer possible once a
