@@ -109,6 +109,30 @@ func (n *testNode) awaitUnavailable(ctx context.Context) error {
 // defaultTick makes seconds of virtual time cheap.
 func defaultTick(cfg *config.Config) { cfg.TickInterval = 100 * time.Millisecond }
 
+// A member is unavailable for as long as another cluster keeps calling it, and then serves its own data again.
+func TestClaimedMemberIsUnavailable(t *testing.T) {
+	withCluster(t, 1, defaultTick, func(t *testing.T, c *testCluster) {
+		c.level()
+		c.monitor()
+		n := c.leader()
+		n.mustPut("k", "v")
+		for range 5 {
+			n.store.Claimed()
+			synctest.Wait()
+			if _, why := n.store.Unavailable(); !errors.Is(why, errs.Outdated) {
+				t.Fatalf("a claimed member is unavailable with %v, want %v", why, errs.Outdated)
+			}
+			time.Sleep(5 * time.Second) // a pause between the other cluster's calls
+			_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpPut, Key: "k"})
+			if err == nil || !strings.Contains(err.Error(), "another cluster") {
+				t.Fatalf("a put returned %v, want an error that names another cluster", err)
+			}
+		}
+		n.wantVerdict(nil, 10*time.Second)
+		n.mustGet("k", "v")
+	})
+}
+
 func TestOutdatedMemberIsUnavailable(t *testing.T) {
 	for name, tt := range map[string]struct {
 		start func(*testNode) (end func())

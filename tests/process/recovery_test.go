@@ -218,7 +218,8 @@ func TestProcessMove(t *testing.T) {
 }
 
 // The first member of a cluster that has grown lists only itself. When it has lost its directory, it does not create a
-// second cluster while the others are calling it, and it can rejoin. If they call too late, its log says what to do.
+// second cluster while the others are calling it, and it can rejoin. If they call too late, it becomes unavailable,
+// and its log says what to do.
 func TestFirstMemberLosesDirectory(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"plain", "host certificates"} {
@@ -254,11 +255,9 @@ func TestFirstMemberLosesDirectory(t *testing.T) {
 			s.DeleteData(1)
 			first().WaitReady()
 			s.Start(2, 3)
-			if mode == "plain" {
-				s.Procs[1].WaitForLog("expect this member at its URL")
-			} else {
-				s.Procs[1].WaitForLog("rejected a certificate that is trusted") // the runbook lists the causes
-			}
+			s.Procs[1].WaitForLog("expect this member at its URL")
+			s.Procs[1].WaitForStatus(http.StatusServiceUnavailable, http.MethodGet, "/my-key", "")
+			s.Procs[1].Want(http.StatusServiceUnavailable, http.MethodPut, "/my-key", "lost")
 
 			s.Kill(1)
 			s.DeleteData(1)

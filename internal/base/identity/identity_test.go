@@ -427,6 +427,10 @@ func TestMemberWithoutPeersAcceptsAnyHost(t *testing.T) {
 		if err := m.Check(&c.cert); (err == nil) != c.accepted {
 			t.Errorf("%s: %v", c.name, err)
 		}
+		connects := c.accepted || c.table.NeverHadPeer()
+		if err := m.CheckHandshake(&c.cert); (err == nil) != connects {
+			t.Errorf("%s, in the handshake: %v", c.name, err)
+		}
 		if m.CheckID(&c.cert, 2) == nil {
 			t.Errorf("%s may send messages as member 2", c.name)
 		}

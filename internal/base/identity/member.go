@@ -153,6 +153,16 @@ func (m *Members) Check(cert *x509.Certificate) error {
 	return checkHosts(cert, m.peers())
 }
 
+// CheckHandshake is like Check, but a member that has never had a peer also accepts a server certificate for any host.
+// That member may have lost its data and created a second cluster, which only the requests of its former peers reveal.
+// The peer port must therefore apply Check or CheckID to each request.
+func (m *Members) CheckHandshake(cert *x509.Certificate) error {
+	if _, err := memberIDs(cert, m.token); err == nil && isForServer(cert) && m.table().NeverHadPeer() {
+		return nil
+	}
+	return m.Check(cert)
+}
+
 // CheckID returns an error if the certificate does not belong to the member with this ID. Otherwise, a key that was
 // copied from one member could be used in the name of any other, even after that one was removed.
 func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {

@@ -180,6 +180,11 @@ func (t *Table) Replacement(old Member, instanceID uint64) TableChange {
 // IsRemoved reports whether this ID was removed, which is permanent.
 func (t *Table) IsRemoved(id uint64) bool { return slices.Contains(t.Removed, id) }
 
+// NeverHadPeer reports whether the cluster was created with one member, has had no other, and continues no other cluster.
+func (t *Table) NeverHadPeer() bool {
+	return len(t.Members) == 1 && len(t.Removed) == 0 && len(t.Continues) == 0
+}
+
 // WasRemoved reports whether a member was removed from cluster, which is this cluster or one that
 // it continues.
 func (t *Table) WasRemoved(cluster, id uint64) bool {

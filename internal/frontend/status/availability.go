@@ -15,19 +15,39 @@ import (
 )
 
 // This file decides whether a member is unavailable, which means that its clients should use another member. Health
-// checks, requests and watches in both APIs follow this decision. A member is unavailable in three cases:
+// checks, requests and watches in both APIs follow this decision. A member is unavailable in four cases:
 //
 //   - The member cannot confirm that its data is current. It keeps checking with linearizable reads, so it does not
 //     matter what is wrong: the network, the leader, the raft loop, or the data itself.
 //   - Its disk is hung, but a majority works without it. The leader soon stops sending entries to a member that
 //     acknowledges none.
 //   - The member is out of space, but a majority of the voters is not (voters.go).
+//   - The member has never had a peer, and another cluster expects one of its members at this member's peer URL. The
+//     member has then probably lost its data and created a second cluster, whose writes the first one would never see.
 //
 // The goroutine that decides never waits for the raft loop, the disk or the data lock.
 
 // checksPerTimeout is the number of read checks within contactTimeout. The monitor counts intervals instead of
 // measuring time, so a process that was suspended gets a chance to reach the leader before it ends its watches.
 const checksPerTimeout = 6
+
+// claimIntervals is the number of intervals between read checks for which a claim lasts, which is at least 10 s. Running
+// members call a missing one several times per second, but a short network failure should not end their claim.
+const claimIntervals = 20
+
+var errClaimed = &errs.Error{
+	Err:    errs.Outdated,
+	Detail: "another cluster expects one of its members at this member's peer URL",
+	Hint:   "use another member; this member's log explains what to do",
+}
+
+// Claimed makes this member unavailable for a while, because another cluster expects it as a member. It does not block.
+func (r *Reporter) Claimed() {
+	select {
+	case r.claims <- struct{}{}:
+	default: // the monitor has yet to handle the previous claim
+	}
+}
 
 // contactTimeout returns how long a member serves clients without a successful read check. It is long enough for an
 // election with a split vote.
@@ -52,6 +72,9 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 			m.checkEnded()
 		case <-intervals:
 			m.intervalEnded()
+			r.claimLeft = max(r.claimLeft-1, 0)
+		case <-r.claims:
+			r.claimLeft = claimIntervals
 		case <-ctx.Done():
 			return
 		}
@@ -143,6 +166,8 @@ func (r *Reporter) whyOutdated(timedOut bool) error {
 	switch {
 	case consistent == consistency.Diverged:
 		return errs.Diverged
+	case r.claimLeft > 0:
+		return errClaimed
 	case timedOut && consistent == consistency.Suspect:
 		return errs.StateSuspect
 	case timedOut && now.Lead == raft.None:

@@ -89,12 +89,15 @@ type Reporter struct {
 	healthMu  sync.Mutex    // serializes changes to Options.Health
 	alerts    chan struct{} // capacity 1: another member has sent an immediate poll
 	fullPolls atomic.Int64  // consecutive polls in which this member was out of space but a majority was not
+
+	claims    chan struct{} // capacity 1: Claimed has been called
+	claimLeft int           // intervals until the latest claim expires; owned by MonitorAvailability
 }
 
 // New returns the Reporter of a member that starts now.
 func New(o Options) *Reporter {
 	o.Health.Store(consensus.Health{BecameOutdated: make(chan struct{})})
-	return &Reporter{o: o, started: time.Now(), alerts: make(chan struct{}, 1)}
+	return &Reporter{o: o, started: time.Now(), alerts: make(chan struct{}, 1), claims: make(chan struct{}, 1)}
 }
 
 // updateHealth applies a change to Options.Health, and publishes the result if it differs.

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/identity"
 	"pontoon/internal/base/logging"
 )
 
@@ -73,8 +74,8 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 	mux.HandleFunc("GET "+rafthttp.RaftStreamPrefix+"/{kind}/{from}", t.forMembers(t.serveStream))
 	mux.HandleFunc("POST "+rafthttp.RaftPrefix, t.forMembers(t.servePost(t.receiveMessage)))
 	mux.HandleFunc("POST "+rafthttp.RaftSnapshotPrefix, t.forMembers(t.servePost(t.receiveSnapshot)))
-	mux.Handle(rafthttp.ProbingPrefix, probing.NewHandler())
-	mux.HandleFunc(InfoPath, t.WriteInfo)
+	mux.Handle(rafthttp.ProbingPrefix, t.forAnyCluster(probing.NewHandler().ServeHTTP))
+	mux.HandleFunc(InfoPath, t.forAnyCluster(t.WriteInfo))
 	mux.HandleFunc("POST "+changePath, t.forMembers(t.serveChange))
 	for pattern, h := range own {
 		mux.HandleFunc(pattern, t.forMembers(h))
@@ -92,6 +93,20 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 		readUntil(http.NewResponseController(w), time.Now().Add(RequestTimeout))
 		mux.ServeHTTP(w, r)
 	})
+}
+
+// forAnyCluster checks only the certificate, for requests whose sender may not know its cluster or its ID yet.
+func (t *Transport) forAnyCluster(h http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.TLS != nil && t.CheckMember != nil {
+			if err := t.CheckMember(r.TLS.PeerCertificates[0]); err != nil {
+				t.Log.Error(identity.NotMemberMessage, zap.String("from", r.RemoteAddr), zap.Error(err))
+				http.Error(w, err.Error(), http.StatusUnauthorized)
+				return
+			}
+		}
+		h(w, r)
+	}
 }
 
 // forMembers rejects requests whose headers and certificate do not identify the sender as a member of this cluster.
@@ -160,7 +175,12 @@ func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (stat
 	if len(table.Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
 		hint = "that cluster's members expect this member at its URL: if this member has lost its data and has " +
 			"created a second cluster, stop it, move its data directory away, and start it with " +
-			"PONTOON_REPLACE=true while the others are running; otherwise, " + hint
+			"PONTOON_REPLACE=true while the others are running; if its address was only reused, keep its data, and " +
+			"remove the member with this URL from that cluster, or stop that cluster, or give this member another peer port"
+	}
+	isFromMember := cluster != 0 && id != 0
+	if isFromMember && table.NeverHadPeer() && t.Claimed != nil {
+		t.Claimed()
 	}
 	t.Log.Error("rejected a peer of another cluster; "+hint,
 		zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),

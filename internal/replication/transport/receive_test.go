@@ -342,3 +342,56 @@ func TestMessageOfMemberRemovedMeanwhile(t *testing.T) {
 		t.Errorf("status %d; the node received %d messages", code, len(e.node.received))
 	}
 }
+
+// Only a request from a member of another cluster is a claim, and only for a member that has never had a peer.
+func TestClaims(t *testing.T) {
+	alone := []membership.Member{{ID: 1}}
+	for _, x := range []struct {
+		name          string
+		table         membership.Table
+		cluster, from string
+		want          bool
+	}{
+		{"a member of another cluster", membership.Table{Members: alone}, "9", "2", true},
+		{"a member of this cluster", membership.Table{Members: alone}, "7", "2", false},
+		{"no cluster", membership.Table{Members: alone}, "", "2", false},
+		{"no sender", membership.Table{Members: alone}, "9", "", false},
+		{"no table yet", membership.Table{}, "9", "2", false},
+		{"a peer", membership.Table{Members: []membership.Member{{ID: 1}, {ID: 3}}}, "9", "2", false},
+		{"a former peer", membership.Table{Members: alone, Removed: []uint64{3}}, "9", "2", false},
+		{"after a swap or a recovery", membership.Table{Members: alone, Continues: []uint64{5}}, "9", "2", false},
+	} {
+		claimed := false
+		e := newEndWith(t, 1, Config{Log: zap.NewNop(), Claimed: func() { claimed = true }})
+		e.node.table.Store(&x.table)
+		req := httptest.NewRequest(http.MethodPost, "/raft", nil)
+		req.Header.Set("X-Etcd-Cluster-ID", x.cluster)
+		req.Header.Set("X-Server-From", x.from)
+		e.Handler(nil).ServeHTTP(httptest.NewRecorder(), req)
+		if claimed != x.want {
+			t.Errorf("%s: the request counts as a claim: %v, want %v", x.name, claimed, x.want)
+		}
+	}
+}
+
+// The handshake may admit a server that is not a member, but that server must not get the member table.
+func TestInfoRequiresCertificateOfMember(t *testing.T) {
+	e := newEndWith(t, 1, Config{Log: zap.NewNop(), CheckMember: func(cert *x509.Certificate) error {
+		if cert.Subject.CommonName != "member" {
+			return errors.New("not a member")
+		}
+		return nil
+	}})
+	e.node.table.Store(&membership.Table{Members: []membership.Member{{ID: 1}}})
+	for name, want := range map[string]int{"member": http.StatusOK, "printer": http.StatusUnauthorized} {
+		for _, path := range []string{InfoPath, "/raft/probing"} {
+			req := httptest.NewRequest(http.MethodGet, path, nil)
+			req.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: name}}}}
+			w := httptest.NewRecorder()
+			e.Handler(nil).ServeHTTP(w, req)
+			if w.Code != want {
+				t.Errorf("GET %s with the certificate of a %s: %d, want %d", path, name, w.Code, want)
+			}
+		}
+	}
+}
