@@ -16,6 +16,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"pontoon/internal/replication/storage"
 )
 
 // minSpace is the free disk space that the demo needs: 128 MB for the log of each member, the 128 MiB that members keep
@@ -103,11 +105,11 @@ func (o *Options) createDir() (dir string, err error) {
 		return dir, nil // the space is already in use
 	}
 
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(dir, &disk); err != nil {
+	free, err := storage.FreeSpace(dir)
+	if err != nil {
 		return dir, err
 	}
-	if free := int64(disk.Bavail) * int64(disk.Bsize); free < minSpace {
+	if free < minSpace {
 		return dir, fmt.Errorf("%s has only %d MB of free disk space, and the demo needs %d MB; "+
 			"choose a directory on another disk with --keep DIR", cmp.Or(o.Keep, os.TempDir()), free/1e6, minSpace/1e6)
 	}
