@@ -104,6 +104,9 @@ func (r *Reader) unexpected(want string) error {
 
 // malformed translates a decoder error.
 func (r *Reader) malformed(err error) error {
+	if bytes.IndexByte(r.data, 0) >= 0 {
+		return r.Invalid("the text contains a NUL byte; if the file is in UTF-16, save it as UTF-8")
+	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return r.Invalid("unexpected end of JSON")
 	}
@@ -111,7 +114,8 @@ func (r *Reader) malformed(err error) error {
 		err = syntax.Err // without the decoder's notation for the location
 	}
 	if err.Error() == "invalid UTF-8" { // the decoder does not export this error
-		return r.Invalid("the string is not valid UTF-8; send such bytes as base64 in key_b64 or value_b64")
+		return r.Invalid("the string is not valid UTF-8; save the file as UTF-8, or send binary data as base64 " +
+			"in key_b64 or value_b64")
 	}
 	return r.Invalid(err.Error())
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/textfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
 )
@@ -123,6 +124,21 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	}
 }
 
+// readText is readBody for a body that may come from a text file. The limit applies both to the body and to its text.
+func (c *Call) readText(limit int64) ([]byte, error) {
+	buf := c.api.buffers.Get().(*[]byte)
+	defer c.api.putBuffer(buf)
+	var err error
+	if *buf, err = c.readBody((*buf)[:0], limit); err != nil {
+		return nil, err
+	}
+	text, err := textfile.Decode(*buf) // it takes the place of the buffer, whose memory stays reserved
+	if int64(len(text)) > limit {
+		return nil, c.bodyTooLarge(limit)
+	}
+	return text, err
+}
+
 // growBody returns a larger copy of buf. Its one extra byte lets a read detect the end of the body, or that the body is
 // too long.
 func growBody(buf []byte, announced, limit int64) []byte {
@@ -157,7 +173,7 @@ func (c *Call) setReadDeadline(t time.Time) {
 
 // readObject reads a JSON object into fields, and returns its text. Without a required field, the body may be empty.
 func (c *Call) readObject(fields map[string]any, required string) ([]byte, error) {
-	body, err := c.readBody(nil, maxJSONBytes)
+	body, err := c.readText(maxJSONBytes)
 	if err != nil {
 		return body, err
 	}

@@ -78,7 +78,7 @@ func (c *Call) ParseNewMember() (api.MemberAdd, error) {
 	if err != nil {
 		return api.MemberAdd{}, err
 	}
-	body, err := c.readBody(nil, maxPeerURLBytes)
+	body, err := c.readText(maxPeerURLBytes)
 	if err != nil {
 		return api.MemberAdd{}, err
 	}

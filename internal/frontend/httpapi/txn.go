@@ -37,13 +37,11 @@ func (c *Call) serveTxn() error {
 
 // runTxn reads and executes a transaction. The result refers to memory of the state.
 func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
-	buf := c.api.buffers.Get().(*[]byte)
-	defer c.api.putBuffer(buf)
-	var err error
-	if *buf, err = c.readBody((*buf)[:0], c.api.limits.MaxTxnBytes); err != nil {
+	body, err := c.readText(c.api.limits.MaxTxnBytes)
+	if err != nil {
 		return nil, kv.Result{}, err
 	}
-	txn, err := decodeTxn(*buf, &c.api.limits)
+	txn, err := decodeTxn(body, &c.api.limits)
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
@@ -51,7 +49,7 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	// Storing the results of clients that can only read would add entries to the log. A write always keeps its
 	// idempotency key, because this member may not know yet that the client has been granted write access.
 	if !command.ReadOnly() || c.req.CanWrite() {
-		command.IdempotencyKey = c.idempotencyKey(*buf)
+		command.IdempotencyKey = c.idempotencyKey(body)
 	}
 
 	var res kv.Result
