@@ -39,7 +39,7 @@ func TestInvalidKeyOptions(t *testing.T) {
 		{"PUT /k", `If-Match: "x"`, "If-Match"},
 		{"PUT /k", `If-Match: "0"`, "If-Match"}, {"PUT /k", `If-Match: "-1"`, "If-Match"},
 		{"PUT /k", `If-Match: ""`, "If-Match"}, {"PUT /k", `If-Match: "017"`, `"\"017\""`},
-		{"PUT /k", `If-Match: "17",`, "If-Match"}, {"PUT /k", `If-Match:`, "If-Match"},
+		{"PUT /k", `If-None-Match: ,`, "empty"}, {"PUT /k", `If-Match:`, "If-Match"},
 		{"PUT /k", `If-Match: *, "17"`, "If-Match"},
 		{"PUT /k", "If-Match: *\nIf-Match: *", "If-Match"}, {"PUT /k", "If-Match: " + tags, "16 tags"},
 		{"PUT /k", `If-Match: "9223372036854775808"`, "If-Match"}, {"PUT /k", `If-None-Match: "+1"`, "If-None-Match"},
@@ -50,9 +50,7 @@ func TestInvalidKeyOptions(t *testing.T) {
 		{"PUT /k", "Idempotency-Key: " + long, "Idempotency-Key"},
 		{"PUT /k", "Idempotency-Key: a\nIdempotency-Key: a", "duplicate header"},
 		{"PUT /k", "Prefer: return", "return"}, {"PUT /k", "Prefer: return=all", "return"},
-		{"PUT /k", "Prefer: return=minimal, return=representation", "duplicate preference"},
-		{"PUT /k", "Prefer: ", "Prefer"}, {"PUT /k", "Prefer: wait=999", "not supported by this call"},
-		{"GET /k", "Prefer: return=all", "not supported by this call"},
+		{"GET /v1/kv/k?history=1", `If-Match: "1"`, "cannot be combined"},
 		{"GET /k", "Prefer: wait=30", "If-None-Match"}, {"GET /k", "If-None-Match: \"1\"\nPrefer: wait=x", "wait"},
 		{"GET /k", "If-None-Match: \"1\"\nPrefer: wait=61", "wait"},
 		{"GET /k?revision=1", "If-None-Match: \"1\"\nPrefer: wait=1", "never changes"},
@@ -360,7 +358,7 @@ func FuzzETags(f *testing.F) {
 				t.Fatalf("%s: %q is parsed as the revisions %v, want at most %d", header, text, p.Revisions, quoted)
 			}
 			checksExistence := p.Kind == kv.CheckExists || p.Kind == kv.CheckAbsent
-			if checksExistence != (strings.TrimSpace(text) == "*") {
+			if checksExistence != (strings.Trim(text, ", \t\n") == "*") {
 				t.Fatalf("%s: %q is parsed as %+v, want an existence check if and only if it is *", header, text, p)
 			}
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // This file parses the options of a call: the query string, and the headers that affect the call. An unknown, invalid
-// or conflicting option is an error that names the option. None is ignored.
+// or conflicting option is an error that names the option. Only preferences are ignored; see parsePreference.
 
 // optionSet is a set of query options and headers. Every call also accepts timeout.
 type optionSet uint64
@@ -165,7 +165,7 @@ func (c *Call) parseHeaders(takes optionSet) error {
 			return badRequest("header Content-Encoding: " + errs.Quote(strings.Join(values, ", ")) +
 				": content codings are not supported; send the body uncompressed")
 		}
-		if takes&ho.opts == 0 {
+		if takes&ho.opts == 0 && ho.name != "Prefer" {
 			return badRequest("header " + ho.name + " is not supported by this call; remove it")
 		}
 		if err := c.parseHeader(takes, ho.opts, ho.name, values); err != nil {
@@ -473,31 +473,50 @@ func (c *Call) parseHeader(takes, opt optionSet, name string, values []string) (
 	return err
 }
 
-// listItems returns the items of a header that is a comma-separated list, without the white space around them.
+// listItems returns the items of a header that is a comma-separated list, without the white space around them. It skips
+// empty items (RFC 9110, section 5.6.1.2).
 func listItems(values []string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for item := range strings.SplitSeq(strings.Join(values, ","), ",") {
-			if !yield(strings.TrimSpace(item)) {
+		for rest := strings.Join(values, ","); rest != ""; {
+			var item string
+			item, rest = cutUnquoted(rest, ',')
+			item = strings.Trim(item, " \t")
+			if item != "" && !yield(item) {
 				return
 			}
 		}
 	}
 }
 
-// parsePreference parses one preference (RFC 7240, section 2). The standard allows ignoring unknown ones, but here they
-// are errors.
+// cutUnquoted cuts s around the first separator that is not in a quoted string (RFC 9110, section 5.6.4).
+func cutUnquoted(s string, separator byte) (before, after string) {
+	quoted := false
+	for i := 0; i < len(s); i++ {
+		switch {
+		case s[i] == '"':
+			quoted = !quoted
+		case quoted && s[i] == '\\':
+			i++
+		case !quoted && s[i] == separator:
+			return s[:i], s[i+1:]
+		}
+	}
+	return s, ""
+}
+
+// parsePreference parses one preference. As RFC 7240, section 2, asks, it ignores parameters, repeated preferences, and
+// those that the call does not support. Browsers send some by themselves.
 func (c *Call) parsePreference(takes optionSet, item string) error {
-	name, value, _ := strings.Cut(item, "=")
+	preference, _ := cutUnquoted(item, ';')
+	name, value, _ := strings.Cut(preference, "=")
 	name = strings.ToLower(strings.TrimSpace(name))
 	value = strings.Trim(strings.TrimSpace(value), `"`)
 
 	bad := func(what string) error { return badRequest("header Prefer: " + errs.Quote(item) + ": " + what) }
 	opt := map[string]optionSet{"wait": optPreferWait, "return": optPreferEcho}[name]
 	switch {
-	case takes&opt == 0:
-		return bad("not supported by this call")
-	case c.opt.has(opt):
-		return bad("duplicate preference")
+	case takes&opt == 0, c.opt.has(opt):
+		return nil
 	case opt == optPreferWait:
 		n, ok := parseNumber(value, 0, maxWaitSeconds)
 		if !ok {
@@ -532,7 +551,10 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 		anyTag.Kind = kv.CheckExists
 		p.Kind = kv.CheckAnyOf
 	}
-	if len(values) == 1 && strings.TrimSpace(values[0]) == "*" {
+	switch strings.Trim(strings.Join(values, ","), ", \t") {
+	case "": // probably an empty variable in a script
+		return bad("the list of tags is empty")
+	case "*":
 		return anyTag, nil
 	}
 
@@ -547,6 +569,8 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 			return bad(errs.Quote(item) + " is a weak tag, which never matches in a write")
 		case !isRevision || (n == 0 && write):
 			return bad(errs.Quote(tag) + " is not a quoted revision")
+		case weak && header == "If-Match":
+			continue // matches nothing (RFC 9110, section 13.1.1)
 		case len(p.Revisions) == kv.MaxRevisions:
 			return bad("more than " + strconv.Itoa(kv.MaxRevisions) + " tags")
 		}

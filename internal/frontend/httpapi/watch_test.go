@@ -245,7 +245,6 @@ func TestWatchRequestErrors(t *testing.T) {
 		{"GET", "?revision=1", "", 400, api.CodeBadRequest, "revision"},
 		{"GET", "?prev=true&prev=true", "", 400, api.CodeBadRequest, "duplicate query option"},
 		{"GET", "", "If-None-Match: \"1\"\r\n", 400, api.CodeBadRequest, "If-None-Match"},
-		{"GET", "", "Prefer: wait=3\r\n", 400, api.CodeBadRequest, "Prefer"},
 		{"GET", "?min_revision=9&timeout=10ms", "", 504, api.CodeCommitTimeout, ""},
 	} {
 		a := rawhttp.Exchange(t, addr, row.method, "/v1/watch"+row.query, row.headers+"Accept: application/json\r\n", "")
