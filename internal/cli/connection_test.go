@@ -90,11 +90,10 @@ func TestRetryWarningHasHint(t *testing.T) {
 	}
 }
 
-// If a CA file or a backup is in an encoding that Windows programs write, the error names that encoding.
+// The error for a backup or a CA file that cannot be read mentions UTF-16.
 func TestWindowsEncodings(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	for content, want := range map[string]string{
-		"\ufeff{}":           "starts with a byte order mark",
 		"\xff\xfe{\x00}\x00": "UTF-16",
 		"\xfe\xff\x00{\x00}": "UTF-16",
 		"{\x00}\x00":         "UTF-16",

@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+
+	"pontoon/internal/base/textfile"
 )
 
 var (
@@ -15,7 +17,7 @@ var (
 	readingPipe  sync.Mutex // without it, two readers could each get a part of the contents
 )
 
-// ReadFile returns the contents of a credentials file, which may be a pipe. Reading a pipe empties it, so ReadFile
+// ReadFile returns the text of a credentials file, which may be a pipe. Reading a pipe empties it, so ReadFile
 // remembers the contents for later reloads. Only the first call waits for a writer to open the pipe. Later calls return
 // the previous contents, unless a writer sends new ones.
 func ReadFile(name string) ([]byte, error) { return readFile(name, math.MaxInt64) }
@@ -57,7 +59,7 @@ func read(open func(string) (*os.File, error), name string, limit int64) ([]byte
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, limit))
+	return io.ReadAll(io.LimitReader(textfile.NewReader(f), limit))
 }
 
 // WriteFile replaces a file atomically. Only this user can read it: the new file has a random name until it is

@@ -4,9 +4,11 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-
-	"pontoon/internal/base/bom"
 )
+
+// ErrEmptyCA is the error for a CA file without a certificate.
+var ErrEmptyCA = errors.New("the CA file contains no certificate in PEM format; convert it if it is in DER, " +
+	"or in UTF-16 without a byte order mark")
 
 // Trust returns a TLS configuration for connections to members whose certificates are derived from
 // one of the secrets, or issued by an authority in pem, which may be empty. Other settings are
@@ -18,7 +20,7 @@ func Trust(base *tls.Config, pem []byte, secrets []Secret) (*tls.Config, error) 
 	}
 	config.RootCAs = x509.NewCertPool()
 	if len(pem) > 0 && !config.RootCAs.AppendCertsFromPEM(pem) {
-		return nil, ExplainEmptyCA(pem)
+		return nil, ErrEmptyCA
 	}
 	for _, s := range secrets {
 		ca, err := s.CA()
@@ -28,12 +30,4 @@ func Trust(base *tls.Config, pem []byte, secrets []Secret) (*tls.Config, error) 
 		config.RootCAs.AddCert(ca.Cert)
 	}
 	return config, nil
-}
-
-// ExplainEmptyCA returns an error that explains why no certificate was found in pem, the contents of a CA file.
-func ExplainEmptyCA(pem []byte) error {
-	if err := bom.Check(pem); err != nil {
-		return err
-	}
-	return errors.New("the CA file contains no certificate in PEM format")
 }
