@@ -197,6 +197,7 @@ func checkLicenses(t *testing.T, text string) {
 	for _, file := range []string{
 		"Go/LICENSE",
 		"google.golang.org/grpc/NOTICE.txt",
+		"github.com/aws/aws-sdk-go-v2/NOTICE.txt",
 		"github.com/minio/md5-simd/LICENSE.Golang",     // a second license
 		"github.com/klauspost/compress/s2/LICENSE",     // in a subdirectory
 		"github.com/inconshreveable/mousetrap/LICENSE", // only for Windows

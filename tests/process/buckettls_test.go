@@ -104,10 +104,10 @@ func TestPrivateBucket(t *testing.T) {
 		{hosted, "complete: 1 key "},
 		{[]string{"AWS_S3_FORCE_PATH_STYLE=maybe"}, "must be true or false"},
 		{[]string{"AWS_CA_BUNDLE="}, "set AWS_CA_BUNDLE"},
-		{[]string{"AWS_CA_BUNDLE=" + os.DevNull}, "has no certificate"},
+		{[]string{"AWS_CA_BUNDLE=" + os.DevNull}, "CA bundle"},
 		{[]string{"AWS_SECRET_ACCESS_KEY=wrong"}, "with the credentials from AWS_ACCESS_KEY_ID"},
 		{[]string{"AWS_SECRET_ACCESS_KEY="}, "only one of the two keys"},
-		{append(noKeys, "AWS_WEB_IDENTITY_TOKEN_FILE=missing"), "AWS_WEB_IDENTITY_TOKEN_FILE: open missing"},
+		{append(noKeys, "AWS_WEB_IDENTITY_TOKEN_FILE=missing"), "token at missing"},
 		{append(noKeys, "AWS_WEB_IDENTITY_TOKEN_FILE="+caFile, "AWS_ENDPOINT_URL_STS=http://127.0.0.1:1"), "127.0.0.1:1"},
 	} {
 		pontoon(c.want, c.changes, "verify", "s3://my-backups/p")

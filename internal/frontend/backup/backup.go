@@ -26,9 +26,9 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/frontend"
 	"pontoon/internal/replication/storage"
 )
 
@@ -274,7 +274,7 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 	case !InBucket(path):
 		info, err = s.verifyOnDisk(ctx, path)
 	case path != s.verified.Name:
-		err = checkUpload(ctx, path)
+		err = verifyObject(ctx, path)
 	}
 	secrets := s.Secrets()
 	if err == nil && len(secrets) > 0 && !s.wasAuthenticated(path, info, secrets) {
@@ -285,15 +285,20 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 	}
 	if err != nil {
 		verifyTask.Report(s.Log, err, zap.String("file", path))
-		_, unreadable := errors.AsType[*fs.PathError](err)
-		// Authentication must not affect pruning, because a backup signed with an old secret is still good.
-		s.damaged[path] = !unreadable && !errors.Is(err, frontend.ErrNotAuthenticated)
+		s.damaged[path] = provesDamage(err)
 		return false
 	}
 	s.verified.file = f
 	s.verified.info = info
 	s.verified.secrets = secrets
 	return true
+}
+
+// provesDamage reports whether an error from verify shows that nobody can restore the backup. After any other error, it
+// may be intact: it may be unreachable, signed with an earlier secret, compressed, or encrypted and since copied.
+func provesDamage(err error) bool {
+	_, invalidContent := errors.AsType[*errs.Error](err)
+	return invalidContent || errors.Is(err, errDiffers) || errors.Is(err, ErrEmpty)
 }
 
 // wasAuthenticated reports whether a backup has been verified with these secrets, and is not known to have changed.
@@ -314,10 +319,12 @@ func (s *Schedule) verifyOnDisk(ctx context.Context, path string) (fs.FileInfo, 
 	}
 
 	src, err := Opener{}.File(ctx, path)
-	if errors.Is(err, errIdentity) && !known {
+	switch {
+	case errors.Is(err, errIdentity) && !known:
 		return info, nil // it was checked before it got its name
-	}
-	if err != nil {
+	case errors.Is(err, errIdentity) && info.Size() < s.verified.info.Size():
+		return nil, fmt.Errorf("%s %w", path, errDiffers)
+	case err != nil:
 		return nil, err
 	}
 	return info, src.Close()

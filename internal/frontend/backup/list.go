@@ -94,7 +94,7 @@ func listBackups(ctx context.Context, dir string) ([]file, error) {
 // listIfExists is like listBackups, for a directory that the first backup creates.
 func listIfExists(ctx context.Context, dir string) ([]file, error) {
 	files, err := listBackups(ctx, dir)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) && !InBucket(dir) { // for a bucket, the missing file is one with credentials
 		return nil, nil
 	}
 	return files, err

@@ -12,11 +12,13 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/data/backupfile"
 )
 
 // InBucket reports whether name is an s3:// URL.
@@ -31,8 +33,8 @@ func CheckFlags(ctx context.Context, c *config.Config) error {
 	lacksDir := c.BackupDir == "" && len(c.BackupRecipients) > 0
 	switch {
 	case InBucket(c.BackupDir):
-		if err == nil {
-			err = s3(ctx, "--backup-dir", c.BackupDir, nil)
+		if invalid := checkS3Settings(ctx, c.BackupDir); invalid != nil {
+			err = fmt.Errorf("--backup-dir %s: %w", c.BackupDir, invalid)
 		}
 	case strings.Contains(c.BackupDir, "://"), lacksDir:
 		err = errors.New("--backup-dir must be a directory or s3://BUCKET/PREFIX")
@@ -55,6 +57,7 @@ func listFiles(ctx context.Context, dir string) (entries []dirEntry, err error) 
 		return listDirectory(dir)
 	}
 	err = s3(ctx, "list", join(dir, ""), func(ctx context.Context, c *minio.Client, bucket, key string) error {
+		entries = nil
 		for info := range c.ListObjectsIter(ctx, bucket, minio.ListObjectsOptions{Prefix: key}) {
 			if info.Err != nil {
 				return info.Err
@@ -63,6 +66,8 @@ func listFiles(ctx context.Context, dir string) (entries []dirEntry, err error) 
 		}
 		return ctx.Err()
 	})
+	// Some servers list objects in an arbitrary order, such as Storj and Amazon's directory buckets.
+	slices.SortFunc(entries, func(a, b dirEntry) int { return strings.Compare(a.name, b.name) })
 	return entries, err
 }
 
@@ -90,7 +95,7 @@ func listDirectory(dir string) (entries []dirEntry, err error) {
 // it is interrupted.
 func upload(ctx context.Context, name string, f *io.SectionReader, sum []byte) error {
 	return s3(ctx, "upload", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
-		_, err := c.PutObject(ctx, bucket, key, f, f.Size(), minio.PutObjectOptions{
+		_, err := c.PutObject(ctx, bucket, key, io.NewSectionReader(f, 0, f.Size()), f.Size(), minio.PutObjectOptions{
 			SendContentMd5:   true,
 			DisableMultipart: f.Size() <= 4<<30,
 			UserMetadata:     map[string]string{"Sha256": hex.EncodeToString(sum)},
@@ -99,27 +104,46 @@ func upload(ctx context.Context, name string, f *io.SectionReader, sum []byte) e
 	})
 }
 
-// download copies an object to w, and returns the checksum that it was uploaded with, if any.
-func download(ctx context.Context, name string, w io.Writer) (sum string, err error) {
+// download copies an object to w, and returns the checksum in its metadata. That is nil if the server does not keep
+// metadata, or if the object was copied by a tool that does not.
+func download(ctx context.Context, name string, w io.Writer) (sum []byte, err error) {
 	err = s3(ctx, "download", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
 		body, info, _, err := minio.Core{Client: c}.GetObject(ctx, bucket, key, minio.GetObjectOptions{})
 		if err != nil {
 			return err
 		}
-		sum = info.UserMetadata["Sha256"]
+		// Another tool may use the same name for a checksum in another format.
+		if decoded, err := hex.DecodeString(info.UserMetadata["Sha256"]); err == nil && len(decoded) == sha256.Size {
+			sum = decoded
+		}
 		_, err = io.Copy(w, body)
 		return errors.Join(err, body.Close())
 	})
 	return sum, err
 }
 
-// checkUpload downloads an object, and compares it with its checksum. This also works if it is encrypted.
-func checkUpload(ctx context.Context, name string) error {
+// verifyObject checks a backup in a bucket: against the checksum in its metadata, which also works if it is encrypted,
+// or otherwise by its content. An encrypted backup without a checksum passes, as it does in a directory.
+func verifyObject(ctx context.Context, name string) error {
 	stored := sha256.New()
 	sum, err := download(ctx, name, stored)
-	if err == nil && sum != hex.EncodeToString(stored.Sum(nil)) {
-		return fmt.Errorf("%s %w", name, errDiffers)
+	if err != nil {
+		return err
 	}
+	if sum != nil {
+		return compareSums(name, stored.Sum(nil), sum)
+	}
+
+	in, err := openStream(ctx, name) // needs no disk space, unlike Opener.File
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	content, encrypted, err := decode(in)
+	if err != nil || encrypted {
+		return err
+	}
+	_, err = backupfile.Verify(content)
 	return err
 }
 
@@ -127,7 +151,11 @@ func checkUpload(ctx context.Context, name string) error {
 func remove(ctx context.Context, name string) error {
 	if InBucket(name) {
 		return s3(ctx, "delete", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
-			return c.RemoveObject(ctx, bucket, key, minio.RemoveObjectOptions{})
+			err := c.RemoveObject(ctx, bucket, key, minio.RemoveObjectOptions{})
+			if minio.ToErrorResponse(err).Code == minio.NoSuchKey { // from Google; Amazon reports success
+				return nil
+			}
+			return err
 		})
 	}
 	if err := os.Remove(name); !errors.Is(err, fs.ErrNotExist) {

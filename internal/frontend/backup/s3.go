@@ -1,43 +1,33 @@
 package backup
 
-// This file connects to an S3 server, as configured by the AWS_* variables.
+// This file sends requests to the S3 server that aws.go has found.
 
 import (
-	"cmp"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net"
 	"net/http"
-	"net/url"
-	"os"
-	"slices"
-	"strconv"
 	"strings"
+	"sync"
 	"time"
 
-	"pontoon/internal/base/textfile"
-
+	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	awsconfig "github.com/aws/aws-sdk-go-v2/config"
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
-// s3Request is an operation on an object or a prefix.
+// s3Request is an operation on an object or a prefix. It is repeated if the server names another region.
 type s3Request func(ctx context.Context, c *minio.Client, bucket, key string) error
 
-// s3 checks name and the endpoint, and then calls do with the bucket and the key. do may be nil.
+// s3 calls do with the bucket and the key in name.
 func s3(ctx context.Context, op, name string, do s3Request) error {
-	bucket, key, _ := strings.Cut(strings.TrimPrefix(name, "s3://"), "/")
-	server, err := configuredServer()
+	bucket, key, err := splitS3Name(name)
 	if err == nil {
-		err = s3utils.CheckValidBucketName(bucket)
-	}
-	if err == nil && do != nil {
-		err = server.send(ctx, bucket, key, do)
+		err = send(ctx, bucket, key, do)
 	}
 	if err != nil {
 		return &fs.PathError{Op: op, Path: name, Err: err}
@@ -45,161 +35,112 @@ func s3(ctx context.Context, op, name string, do s3Request) error {
 	return nil
 }
 
-// s3Server holds the address of an S3 server and the addressing style of its buckets.
-type s3Server struct {
-	host    string
-	options minio.Options
+func splitS3Name(name string) (bucket, key string, err error) {
+	bucket, key, _ = strings.Cut(strings.TrimPrefix(name, "s3://"), "/")
+	return bucket, key, s3utils.CheckValidBucketName(bucket)
 }
 
-func configuredServer() (s3Server, error) {
-	u, err := url.Parse(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com"))
-	if err != nil || u.Host == "" || strings.Trim(u.Path, "/") != "" {
-		return s3Server{}, errors.New("AWS_ENDPOINT_URL must have the form https://HOST")
+// checkS3Settings checks name and the variables. It ignores AWS's files, which can be corrected without a restart.
+func checkS3Settings(ctx context.Context, name string) error {
+	if _, _, err := splitS3Name(name); err != nil {
+		return err
 	}
-	lookup, err := bucketLookup()
-	if err != nil {
-		return s3Server{}, err
-	}
-	options := minio.Options{
-		Secure:       u.Scheme != "http",
-		Region:       cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
-		BucketLookup: lookup,
-		MaxRetries:   3,
-	}
-	_, err = minio.New(u.Host, &options) // checks the host, without a request
-	return s3Server{u.Host, options}, err
-}
-
-// bucketLookup returns whether requests go to HOST/BUCKET or to BUCKET.HOST.
-func bucketLookup() (minio.BucketLookupType, error) {
-	value := os.Getenv("AWS_S3_FORCE_PATH_STYLE")
-	if value == "" {
-		return minio.BucketLookupAuto, nil
-	}
-	inPath, err := strconv.ParseBool(value)
-	if err != nil {
-		return 0, fmt.Errorf("AWS_S3_FORCE_PATH_STYLE must be true or false, not %q", value)
-	}
-	if inPath {
-		return minio.BucketLookupPath, nil
-	}
-	return minio.BucketLookupDNS, nil
-}
-
-// send calls do with a new client, so that renewed credentials and certificate authorities are used.
-func (s s3Server) send(ctx context.Context, bucket, key string, do s3Request) error {
-	ctx, cancel := context.WithTimeout(ctx, 6*time.Hour) // for an endpoint that is extremely slow, but never stalls
-	defer cancel()
-	transport, err := newTransport()
+	env, err := awsconfig.NewEnvConfig()
 	if err != nil {
 		return err
 	}
-	defer transport.CloseIdleConnections()
-
-	creds, origin := findCredentials(ctx, transport)
-	s.options.Creds = creds
-	s.options.Transport = transport
-	c, err := minio.New(s.host, &s.options)
-	if err != nil {
-		return err
-	}
-	return explainS3(do(ctx, c, bucket, key), origin)
-}
-
-// explainS3 annotates an error with the settings that may have caused it. origin comes from findCredentials.
-func explainS3(err error, origin string) error {
-	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted {
-		return fmt.Errorf("%w; set AWS_CA_BUNDLE to a file with the server's certificate authority", err)
-	}
-	response, _ := errors.AsType[minio.ErrorResponse](err)
-	refusals := []int{http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden} // an expired token gets 400
-	if slices.Contains(refusals, response.StatusCode) {
-		return fmt.Errorf("%w (the request was sent %s)", err, origin)
-	}
+	_, err = configuredServer(ctx, env)
 	return err
 }
 
-// credentialSource is a place to look for credentials, along with its name for error messages.
-type credentialSource struct {
-	name     string
-	provider credentials.Provider
+// send calls do with a new client, so that renewed credentials and certificate authorities are used.
+func send(ctx context.Context, bucket, key string, do s3Request) error {
+	ctx, cancel := context.WithTimeout(ctx, 6*time.Hour) // for an endpoint that is extremely slow, but never stalls
+	defer cancel()
+	cfg, err := loadAWSConfig(ctx)
+	if err != nil {
+		return fmt.Errorf("could not load the AWS settings: %w", err)
+	}
+	s, err := configuredServer(ctx, cfg.ConfigSources...)
+	if err != nil {
+		return err
+	}
+	creds, origin, err := retrieveCredentials(ctx, cfg.Credentials)
+	if err != nil {
+		return err
+	}
+	transport := limitStalls(cfg.HTTPClient.(*awshttp.BuildableClient).GetTransport())
+	defer transport.CloseIdleConnections()
+
+	s.options.Creds = creds
+	s.options.Transport = transport
+	if cfg.Region != noRegion { // without one, minio-go asks the server
+		s.options.Region = cfg.Region
+	}
+	return explainS3(s.followRedirect(ctx, bucket, key, do), s.host, origin)
 }
 
-// findCredentials returns the credentials of the first source that has any, and says where they are from. Without any,
-// requests are anonymous, and origin says why each source failed. The library's own chain discards these errors.
-func findCredentials(ctx context.Context, transport http.RoundTripper) (creds *credentials.Credentials, origin string) {
-	sources := []credentialSource{
-		{"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", &credentials.EnvAWS{}},
-		{"the profile " + cmp.Or(os.Getenv("AWS_PROFILE"), "default") + " in AWS's files", &credentials.FileAWSCredentials{}},
-		roleSource(transport),
-	}
-	request := &credentials.CredContext{Context: ctx, Client: &http.Client{Transport: transport}}
-	var failures []string
-	for _, source := range sources {
-		creds := credentials.New(source.provider)
-		value, err := creds.GetWithContext(request)
-		switch {
-		case err != nil:
-			failures = append(failures, source.name+": "+err.Error())
-		case value.AccessKeyID == "" && value.SecretAccessKey == "":
-			failures = append(failures, source.name+": not set")
-		case value.AccessKeyID == "" || value.SecretAccessKey == "": // the next source may belong to another account
-			return creds, "without credentials; " + source.name + ": only one of the two keys is set"
-		default:
-			return creds, "with the credentials from " + source.name
+// bucketRegions maps HOST/BUCKET to the region that the server has named in a redirect. A listing precedes each upload,
+// so an upload goes to the right region at once. Otherwise, its redirect could be lost, because a server may close the
+// connection instead of reading the rest of the body. A process uses only the buckets on its command line.
+var bucketRegions sync.Map
+
+// followRedirect calls do, and calls it once more if the server responds that the bucket is in another region.
+func (s s3Server) followRedirect(ctx context.Context, bucket, key string, do s3Request) error {
+	id := s.host + "/" + bucket
+	attempt := func() error {
+		if region, known := bucketRegions.Load(id); known {
+			s.options.Region = region.(string)
 		}
+		c, err := minio.New(s.host, &s.options)
+		if err != nil {
+			return err
+		}
+		c.SetS3EnableDualstack(s.dualStack)
+		return do(ctx, c, bucket, key)
 	}
-	return credentials.NewStatic("", "", "", credentials.SignatureAnonymous), "without credentials; " + strings.Join(failures, "; ")
+
+	err := attempt()
+	response, _ := errors.AsType[minio.ErrorResponse](err)
+	if !mayBeWrongRegion(response) || response.Region == "" || response.Region == s.options.Region {
+		return err
+	}
+	bucketRegions.Store(id, response.Region)
+	return attempt()
 }
 
-// roleSource returns the IAM role of the pod, the container or the machine, in the same order of precedence as the
-// library.
-func roleSource(transport http.RoundTripper) credentialSource {
-	if os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
-		return credentialSource{"the web identity in AWS_WEB_IDENTITY_TOKEN_FILE", &credentials.IAM{
-			Endpoint: os.Getenv("AWS_ENDPOINT_URL_STS"),
-			Client:   &http.Client{Transport: transport, Timeout: stallLimit},
-		}}
-	}
-	// Outside a cloud, the metadata service does not respond, so the timeout is short.
-	role := &credentials.IAM{Client: &http.Client{Transport: transport, Timeout: 2 * time.Second}}
-	if os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" || os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "" {
-		return credentialSource{"the container's IAM role", role}
-	}
-	return credentialSource{"the machine's IAM role", role}
+// mayBeWrongRegion reports whether a response has a status that servers use for a request to the wrong region.
+func mayBeWrongRegion(r minio.ErrorResponse) bool {
+	return r.StatusCode >= http.StatusMultipleChoices && r.StatusCode <= http.StatusBadRequest
 }
 
-func newTransport() (*http.Transport, error) {
-	roots, err := trustedAuthorities()
-	if err != nil {
-		return nil, fmt.Errorf("AWS_CA_BUNDLE: %w", err)
+// explainS3 annotates an error with the settings that may have caused it. origin comes from retrieveCredentials.
+func explainS3(err error, host, origin string) error {
+	_, untrusted := errors.AsType[x509.UnknownAuthorityError](err)
+	response, _ := errors.AsType[minio.ErrorResponse](err)
+	switch {
+	case err == nil:
+		return nil
+	case untrusted: // the error names the host
+		return fmt.Errorf("%w; set AWS_CA_BUNDLE to a file with the server's certificate authority", err)
+	case mayBeWrongRegion(response) && response.Region == "":
+		return fmt.Errorf("%w (the request was sent to %s %s); check that AWS_REGION is the bucket's region", err, host, origin)
+	case response.StatusCode != 0:
+		return fmt.Errorf("%w (the request was sent to %s %s)", err, host, origin)
 	}
-	return &http.Transport{
-		Proxy:              http.ProxyFromEnvironment,
-		TLSClientConfig:    &tls.Config{RootCAs: roots},
-		DisableCompression: true,
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			c, err := (&net.Dialer{Timeout: stallLimit}).DialContext(ctx, network, address)
-			return stallConn{c}, err
-		},
-	}, nil
+	return fmt.Errorf("%w (the request was sent to %s)", err, host)
 }
 
-// trustedAuthorities returns the certificate authorities in AWS_CA_BUNDLE, or nil for those of the system.
-func trustedAuthorities() (*x509.CertPool, error) {
-	file := os.Getenv("AWS_CA_BUNDLE")
-	if file == "" {
-		return nil, nil
+// limitStalls configures a transport, which has the SDK's proxy and certificate authorities, for requests to a bucket.
+func limitStalls(t *http.Transport) *http.Transport {
+	t.DisableCompression = true // checksums cover the stored bytes
+	t.ForceAttemptHTTP2 = false // with HTTP/2, other frames could hide that a request has stalled
+	t.TLSHandshakeTimeout = 0   // stallConn limits the handshake too
+	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		c, err := (&net.Dialer{Timeout: stallLimit}).DialContext(ctx, network, address)
+		return stallConn{c}, err
 	}
-	pem, err := textfile.Read(file)
-	if err != nil {
-		return nil, err
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("%s has no certificate in PEM format", file)
-	}
-	return roots, nil
+	return t
 }
 
 // stallLimit is how long a connection to a bucket may stall. A request is attempted three times.
