@@ -133,16 +133,16 @@ func (c *call) outlastsOutages() bool {
 	return c.Name() == "register" || c.Name() == "watch"
 }
 
-// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and once authentication has been
-// enabled. It returns nil if ctx ends in the meantime.
+// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and if it needs a new login, because
+// authentication has been enabled or the previous login has expired. It returns nil if ctx ends in the meantime.
 func (c *call) keepTrying(ctx context.Context, work func() error) error {
 	for {
 		err := c.logIn(ctx)
-		hasUnusedPassword := err == nil && c.options.Token == "" && c.Flag("user").Value.String() != ""
+		hasValidPassword := err == nil && c.Flag("user").Value.String() != ""
 		if err == nil {
 			err = work()
 		}
-		mustLogIn := hasUnusedPassword && errors.Is(err, api.CodeUnauthenticated)
+		mustLogIn := hasValidPassword && errors.Is(err, api.CodeUnauthenticated)
 		if !client.IsTemporary(err) && !mustLogIn {
 			return err
 		}

@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -107,5 +109,26 @@ func TestWindowsEncodings(t *testing.T) {
 				t.Errorf("%s with %q: exit code %d, %q; want an error with %q", args[0], content, code, stderr, want)
 			}
 		}
+	}
+}
+
+// A watch logs in again when its token is rejected, and ends once the password is rejected too.
+func TestWatchLogsInAgain(t *testing.T) {
+	var logins atomic.Int32
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path != "/v3/auth/authenticate":
+			http.Error(w, `{"status":401,"code":"unauthenticated"}`, http.StatusUnauthorized)
+		case logins.Add(1) <= 2:
+			fmt.Fprint(w, `{"token":"expires"}`)
+		default:
+			http.Error(w, "authentication failed", http.StatusBadRequest)
+		}
+	}))
+	defer member.Close()
+
+	code, _, stderr := runCommand(t, "watch", "--user", "name:password", "--endpoints", member.URL)
+	if code != 1 || logins.Load() != 3 || !strings.Contains(stderr, "wrong user name or password") {
+		t.Errorf("exit code %d after %d logins, want 1 after the third has failed:\n%s", code, logins.Load(), stderr)
 	}
 }
