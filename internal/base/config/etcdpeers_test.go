@@ -59,6 +59,13 @@ func TestFirstStartAcceptsLists(t *testing.T) {
 	}
 }
 
+func TestNamesWithSpaces(t *testing.T) {
+	urls, err := parseInitialCluster(" my node=http://a:1, b=http://b:1\nc=http://c:1,")
+	if got, want := fmt.Sprint(urls), "map[b:http://b:1 c:http://c:1 my node:http://a:1]"; err != nil || got != want {
+		t.Errorf("the members are %s with error %v, want %s", got, err, want)
+	}
+}
+
 func TestMovedAppliesFirstStart(t *testing.T) {
 	c, err := Parse([]string{"etcd", "--initial-cluster=a=https://a:1,default=http://b:1"}, []string{"PONTOON_MOVED=true"})
 	want := fmt.Sprintf("%d [{%[1]d http://b:1} {%d https://a:1}]", c.ID, c.ID+1)
