@@ -107,7 +107,7 @@ func TestPrivateBucket(t *testing.T) {
 		{[]string{"AWS_CA_BUNDLE=" + os.DevNull}, "CA bundle"},
 		{[]string{"AWS_SECRET_ACCESS_KEY=wrong"}, "with the credentials from AWS_ACCESS_KEY_ID"},
 		{[]string{"AWS_SECRET_ACCESS_KEY="}, "only one of the two keys"},
-		{append(noKeys, "AWS_WEB_IDENTITY_TOKEN_FILE=missing"), "token at missing"},
+		{append(noKeys, "AWS_WEB_IDENTITY_TOKEN_FILE=missing"), "the web identity in AWS_WEB_IDENTITY_TOKEN_FILE"},
 		{append(noKeys, "AWS_WEB_IDENTITY_TOKEN_FILE="+caFile, "AWS_ENDPOINT_URL_STS=http://127.0.0.1:1"), "127.0.0.1:1"},
 	} {
 		pontoon(c.want, c.changes, "verify", "s3://my-backups/p")

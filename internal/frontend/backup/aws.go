@@ -157,6 +157,8 @@ func retrieveCredentials(ctx context.Context, source aws.CredentialsProvider) (_
 	case aws.IsCredentialsProvider(source, (*ec2rolecreds.Provider)(nil)):
 		origin = "without credentials: AWS_ACCESS_KEY_ID is not set, the profile has no keys, and the machine's IAM role failed: "
 		return credentials.NewStatic("", "", "", credentials.SignatureAnonymous), origin + err.Error(), nil
+	case aws.IsCredentialsProvider(source, (*stscreds.WebIdentityRoleProvider)(nil)): // the SDK's error does not name it
+		return nil, "", fmt.Errorf("could not get credentials for the web identity in AWS_WEB_IDENTITY_TOKEN_FILE: %w", err)
 	}
 	return nil, "", fmt.Errorf("could not get credentials: %w", err)
 }
