@@ -91,9 +91,8 @@ prepare-release: generate pictures release-data ## update all generated files th
 release: ## build the last commit into dist/: archives, packages and checksums; COSIGN_KEY signs them
 	VERSION=$(VERSION) tools/release.sh
 
-release-data: ## save a data directory of this version, which all later versions must read
-	@test -z "$$(git tag --list v$(VERSION))" || { echo '$(VERSION) is already tagged: set a new version in main.go' >&2; exit 2; }
-	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep
+release-data: ## save a data directory of the last commit, which all later versions must read
+	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep $$(git rev-parse --short=8 HEAD)
 
 generate: ## update docs/*.gen.md, docs/performance.svg, and deploy/kubernetes.yaml, which needs helm
 	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy ./internal/frontend/httpapi -update

@@ -118,6 +118,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
+          fetch-depth: 0 # the upgrade tests build earlier commits
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

@@ -25,5 +25,5 @@
 //	times     Time and RevisionAt convert between revisions and times
 //
 // archive.go, block.go and patch.go implement the archive. index.go lets readers skip the changes of other keys.
-// order.go restores the order in which a transaction made its changes.
+// order.go restores the order in which a transaction made its changes. format12.go converts a history that lacks it.
 package history

@@ -32,6 +32,7 @@ type event struct {
 	prev, next record.Record // before and after the change
 	author     string        // see AuthorRoot
 	order      uint32        // see setOrder
+	format12   bool          // see format12.go
 	hash       uint64        // result of checksum when the event was created
 }
 
@@ -39,11 +40,19 @@ func (e *event) key() string { return cmp.Or(e.next, e.prev).Key() }
 
 // size returns how many bytes the event occupies: its own memory, and the record that only it keeps
 // in memory.
-func (e *event) size() int64 { return 72 + int64(len(e.prev)) }
+func (e *event) size() int64 {
+	if e.format12 {
+		return 64 + int64(len(e.prev))
+	}
+	return 72 + int64(len(e.prev))
+}
 
 // checksum excludes next, because that is either prev of the key's following event, or the current
 // entry.
 func (e *event) checksum() uint64 {
+	if e.format12 {
+		return codec.Fold(e.prev.Hash(), uint64(e.revision), xxhash.Sum64String(e.author))
+	}
 	return codec.Fold(e.prev.Hash(), uint64(e.revision), uint64(e.order), xxhash.Sum64String(e.author))
 }
 

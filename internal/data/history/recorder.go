@@ -48,7 +48,9 @@ func (r *Recorder) Finish(revision int64, author string) bool {
 
 	// The sort is stable, so the changes of each key remain in the order in which they were made.
 	if len(r.changes) > 1 {
-		setOrder(r.changes)
+		if !r.format12 {
+			setOrder(r.changes)
+		}
 		slices.SortStableFunc(r.changes, func(a, b event) int { return strings.Compare(a.key(), b.key()) })
 	}
 	for rest := r.changes; len(rest) > 0; {
@@ -90,6 +92,7 @@ func (r *Recorder) append(e event) {
 		r.trimmedSize = 0 // append will copy the remaining events to new memory
 		r.index = new(keyIndex[*event])
 	}
+	e.format12 = r.format12
 	e.hash = e.checksum()
 	r.events = append(r.events, e)
 	r.size += e.size()

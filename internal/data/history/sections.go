@@ -27,13 +27,16 @@ type savedEvent struct {
 	author   string
 	order    uint32
 	prev     record.Record // before the change
+	format12 bool          // not saved; see format12.go
 }
 
 func (e *savedEvent) code(c *codec.Coder) {
 	codec.Number(c, &e.revision)
 	c.String(&e.key)
 	c.String(&e.author)
-	codec.Number(c, &e.order)
+	if !e.format12 {
+		codec.Number(c, &e.order)
+	}
 	prev := e.prev.Bytes()
 	c.Bytes(&prev)
 	if c.Decoding() && len(prev) > 0 {

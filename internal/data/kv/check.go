@@ -16,7 +16,7 @@ func (s *State) Check() error {
 	if err := WriteSnapshot(&file, nil, s); err != nil {
 		return err
 	}
-	_, rebuilt, err := ReadSnapshot(&file)
+	_, rebuilt, err := readSnapshot(&file, s.history.NewDecoder())
 	if err != nil {
 		return err
 	}

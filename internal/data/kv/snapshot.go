@@ -203,7 +203,11 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 // long or has any wrong bit, the error wraps ErrCorrupt or ErrUnknownVersion, otherwise the error of
 // r. Memory use is proportional to what was read, even if a length in the file is wrong.
 func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
-	b := stateBuilder{state: NewState()}
+	return readSnapshot(r, history.Decoder{})
+}
+
+func readSnapshot(r io.Reader, past history.Decoder) (header []byte, s *State, err error) {
+	b := stateBuilder{state: NewState(), history: past}
 	header, err = readParts(r, b.addPart)
 	if err != nil {
 		return nil, nil, fmt.Errorf("kv: read snapshot: %w", err)

@@ -45,8 +45,11 @@ func TestJoinErrors(t *testing.T) {
 	first := member(1, 1, 0)
 	table := func(ms ...membership.Member) transport.ClusterInfo {
 		members := append([]membership.Member{first}, ms...)
-		return transport.ClusterInfo{Member: 1, Members: &membership.Table{ClusterID: 7, Members: members}}
+		table := &membership.Table{ClusterID: 7, Members: members}
+		return transport.ClusterInfo{Member: 1, Format: storage.CurrentFormat, Members: table}
 	}
+	earlierBuild := table(member(4, 4, 0))
+	earlierBuild.Format = 0
 	replaced := table(member(20, 4, 0))
 	replaced.Members.Removed = []uint64{4}
 	for _, tt := range []struct {
@@ -63,6 +66,7 @@ func TestJoinErrors(t *testing.T) {
 		{table(member(4, 5, 0)), 200, cfg, "pontoon members move 4 " + peerURL(4), storage.ErrRefused},
 		{table(member(4, 4, 8)), 200, cfg, "remove it (pontoon members remove 4 ", storage.ErrRefused},
 		{transport.ClusterInfo{Member: 1, InstanceID: 3}, 200, cfg, "without --join", nil},
+		{earlierBuild, 200, cfg, "runs an earlier build; nothing was changed", storage.ErrRefused},
 		{"not found", 404, cfg, "--cluster needs the peer URLs", nil},
 		{nil, 200, config.Config{ID: 4, Cluster: append(own, membership.ClusterEntry{ID: 2, URL: down})},
 			"no response from " + down, nil},
@@ -139,13 +143,16 @@ func TestWrongID(t *testing.T) {
 		{ID: 1, URL: newPeer(t, func() any { return info[0] })}, {ID: 2, URL: newPeer(t, func() any { return info[1] })},
 	}
 	n := &Joiner{InstanceID: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 1, Cluster: peers}}
-	info[1] = transport.ClusterInfo{Member: 1, InstanceID: 8, Cluster: describeCluster(&n.Cfg)}
+	info[1] = transport.ClusterInfo{Member: 1, Format: storage.CurrentFormat, InstanceID: 8, Cluster: describeCluster(&n.Cfg)}
 	want := peers[1].URL + " is the URL of member 2, but the process there runs as member 1"
 	if _, _, err := n.queryMembers(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("without a cluster: %v, want %q", err, want)
 	}
 	table := membership.New("", peers, map[uint64]uint64{1: 5, 2: 6})
-	info = [2]transport.ClusterInfo{{Member: 1, Members: table}, {Member: 2, Members: table}}
+	info = [2]transport.ClusterInfo{
+		{Member: 1, Format: storage.CurrentFormat, Members: table},
+		{Member: 2, Format: storage.CurrentFormat, Members: table},
+	}
 	want = "member 1 is already running at " + peers[0].URL
 	for _, n.Cfg.Replace = range []bool{false, true} {
 		_, _, err := n.queryMembers(t.Context())
@@ -158,7 +165,9 @@ func TestWrongID(t *testing.T) {
 // A member without data that is known only from a leftover snapshot does not count toward a new cluster.
 func TestKnownMemberWithoutData(t *testing.T) {
 	cfg := config.Config{ID: 1, Cluster: []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}}}
-	url := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, InstanceID: 8, Cluster: describeCluster(&cfg)} })
+	url := newPeer(t, func() any {
+		return transport.ClusterInfo{Member: 2, Format: storage.CurrentFormat, InstanceID: 8, Cluster: describeCluster(&cfg)}
+	})
 	n := &Joiner{Cfg: cfg, InstanceID: 7, MayBootstrap: true, Known: []membership.Member{{ID: 2, PeerURLs: []string{url}}}}
 	if _, instanceIDs, err := n.queryMembers(t.Context()); err != nil || len(instanceIDs) != 1 {
 		t.Error(instanceIDs, err)
@@ -204,7 +213,7 @@ func hungPeer(t *testing.T) string {
 func TestJoinerIsRejected(t *testing.T) {
 	peers := []membership.ClusterEntry{{ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
 	table := membership.New("x", peers, map[uint64]uint64{2: 5, 3: 7})
-	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Members: table} })
+	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Format: storage.CurrentFormat, Members: table} })
 	b := Joiner{InstanceID: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 3, ClusterToken: "x"}}
 	b.Cfg.Cluster = []membership.ClusterEntry{
 		{ID: 1, URL: hungPeer(t)}, {ID: 2, URL: member}, {ID: 3, URL: peerURL(3)}, {ID: 4, URL: peerURL(4)},
@@ -248,7 +257,7 @@ func TestJoinerFindsItsID(t *testing.T) {
 func TestRemoved(t *testing.T) {
 	members := []membership.Member{{ID: 1, PeerURLs: []string{peerURL(1)}}}
 	table := &membership.Table{ClusterID: 7, Members: members, Removed: []uint64{4}}
-	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 1, Members: table} })
+	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 1, Format: storage.CurrentFormat, Members: table} })
 	cfg := config.Config{ID: 4}
 	cfg.Cluster = []membership.ClusterEntry{{ID: 2, URL: hungPeer(t)}, {ID: 1, URL: member}, {ID: 4, URL: peerURL(4)}}
 	removed := func(cluster uint64) error {
@@ -292,7 +301,7 @@ func FuzzSmallFiles(f *testing.F) {
 	withoutURLs := &membership.Table{ClusterID: 1, Members: []membership.Member{{ID: 1}, {ID: 2}}}
 	for _, m := range []*membership.Table{table, withoutURLs} {
 		f.Add(encode(storage.SnapshotHeader{Index: 5, Term: 2, Members: m}))
-		f.Add(encode(transport.ClusterInfo{Member: 1, Members: m}))
+		f.Add(encode(transport.ClusterInfo{Member: 1, Format: storage.CurrentFormat, Members: m}))
 	}
 	for _, s := range []string{
 		"", "7\n", "-1", "18446744073709551615", "99999999999999999999", "null", "{}", "[]",

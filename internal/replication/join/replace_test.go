@@ -13,6 +13,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
 
@@ -66,7 +67,7 @@ func TestReplace(t *testing.T) {
 				table = apply(table, c)
 				changes++
 			}
-			info := transport.ClusterInfo{Member: 1, Members: table}
+			info := transport.ClusterInfo{Member: 1, Format: storage.CurrentFormat, Members: table}
 			_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 		}))
 		t.Cleanup(srv.Close)

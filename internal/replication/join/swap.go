@@ -69,6 +69,7 @@ func (s *Starter) continueEtcd(ctx context.Context, j *Joiner) (*membership.Tabl
 	if err := s.reopen(table); err != nil {
 		return nil, err
 	}
+	s.Disk.SetFormat(j.Format)
 	return table, s.Disk.Bootstrap(s.Cfg.ID, table, data)
 }
 
@@ -79,8 +80,8 @@ func (w *swap) run(ctx context.Context) (*membership.Table, *kv.State, error) {
 		return w.continueAlone(ctx)
 	}
 	round := w.poll(ctx)
-	if round.tooLarge != nil {
-		return nil, nil, leftUnchanged(round.tooLarge)
+	if round.refused != nil {
+		return nil, nil, leftUnchanged(round.refused)
 	}
 	if round.joined != nil { // this member's data is no longer needed
 		return round.joined, nil, w.lockOut()
@@ -222,7 +223,7 @@ func (w *swap) publish(own etcdswap.Ballot) {
 // swapRound is the result of querying all other members once.
 type swapRound struct {
 	joined      *membership.Table // set if Pontoon's cluster exists, and this member has joined it
-	tooLarge    error             // set if that cluster has more data than this member can hold
+	refused     error             // set if that cluster has more data than this member can hold, or an unknown format
 	ballots     []etcdswap.Ballot
 	instanceIDs map[uint64]uint64 // of this member and of those that have sent the ballots, by member ID
 	others      map[string]string // what each other member is doing, by URL
@@ -241,8 +242,8 @@ func (w *swap) poll(ctx context.Context) swapRound {
 				return round
 			}
 			round.joined = nil
-			if errors.As(err, new(etcdsnap.TooLargeError)) {
-				round.tooLarge = err
+			if errors.As(err, new(etcdsnap.TooLargeError)) || errors.Is(err, errUnknownFormat) {
+				round.refused = err
 			}
 		case peer.Info != nil && peer.Info.Ballot != nil && peer.Info.Ballot.Cluster == own.Cluster:
 			round.ballots = append(round.ballots, *peer.Info.Ballot)
@@ -290,7 +291,7 @@ func (w *swap) join(ctx context.Context, peer transport.QueryResult) (*membershi
 	if self.InstanceID != w.joiner.InstanceID && peer.Info.DataBytes > w.Cfg.MaxDataBytes {
 		return nil, etcdsnap.TooLargeError{Limit: w.Cfg.MaxDataBytes}
 	}
-	joined, err := w.joiner.join(ctx, peer.URL, table)
+	joined, err := w.joiner.join(ctx, peer.URL, peer.Info)
 	if err == nil {
 		w.warnAboutDisk(space.Reserve(w.Cfg.DiskReserve).NeedsFor(peer.Info.DataBytes, 0))
 	}

@@ -170,7 +170,7 @@ func TestSwapSupportEndsWhenLogChanges(t *testing.T) {
 		_, supporter := s.attempt()
 		created := membership.New("x", s.peers, map[uint64]uint64{1: supporter.InstanceID, 2: 102})
 		created.Continues = []uint64{etcdClusterID}
-		s.responses[2].Store(&transport.ClusterInfo{Member: 2, Members: created})
+		s.responses[2].Store(&transport.ClusterInfo{Member: 2, Format: storage.CurrentFormat, Members: created})
 
 		s.writeEtcdFiles(lastIndex)
 		table, _ := s.attempt()

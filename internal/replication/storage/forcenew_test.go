@@ -52,7 +52,7 @@ func TestForceNewCluster(t *testing.T) {
 	d.mustClose(t)
 	for steps := -1; steps <= len(d.forceNewSteps()); steps++ {
 		dir := disktest.Copy(t, begun)
-		d := &Store{Dir: dir, log: quietLog}
+		d := &Store{Dir: dir, log: quietLog, format: CurrentFormat}
 		if steps < 0 { // the new files are incomplete
 			err = os.Rename(d.forcedDir(), d.forcedDir()+".tmp")
 		}

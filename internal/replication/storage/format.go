@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -12,43 +13,81 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/shell"
 	"pontoon/internal/data/codec"
+	"pontoon/internal/data/kv"
 )
 
-// format is the number of the only data directory format that this version reads and writes. It covers all files,
-// including the commands in the log and the content of snapshots. It must not change after the first release; see
-// docs/decisions/levels.md.
-const format = 13
+// The file "format" has the number of the format in which a cluster was created. It never changes, and is the same on
+// all members: feature levels describe all later changes. See docs/decisions/levels.md.
+const (
+	// CurrentFormat is the format of new clusters.
+	CurrentFormat = 13
+	// Format12 differs only in snapshots and checksums, and only at feature level 1; see kv.ReadFormat12Snapshot.
+	Format12 = 12
+)
 
 const formatFile = "format"
 
-// checkFormat returns an error that wraps ErrRefused if dir has a different format. It changes nothing. isNew reports
-// whether the directory has neither a format nor data yet.
-func checkFormat(dir string) (isNew bool, err error) {
+// EarlierFormatHint says how to keep the data of a directory that is too old to be opened.
+const EarlierFormatHint = "to keep the data, take a backup with the build that wrote it, and restore that: " +
+	`see "Upgrade from a format before 12" in docs/runbook.md`
+
+// UsesFormat12 reports whether the data of a cluster with this format and member table still has format 12.
+func UsesFormat12(format int, table *membership.Table) bool {
+	return format == Format12 && table.Level() == 1
+}
+
+// Reader returns the function that reads the snapshot with this header in a cluster with the given format.
+func (h *SnapshotHeader) Reader(format int) func(io.Reader) ([]byte, *kv.State, error) {
+	if UsesFormat12(format, h.Members) {
+		return kv.ReadFormat12Snapshot
+	}
+	return kv.ReadSnapshot
+}
+
+// checkFormat returns the format of dir, which is zero if the file is damaged. isNew reports whether the directory has
+// neither a format nor data yet. The error wraps ErrRefused if this version cannot open dir. It changes nothing.
+func checkFormat(dir string) (format int, isNew bool, err error) {
 	isEtcds, etcdErr := hasEtcdData(dir)
-	found, err := readFormat(dir)
+	format, err = readFormat(dir)
 	switch {
 	case isEtcds:
-		return false, fmt.Errorf("%w: %s contains etcd's member directory and was left unchanged; to continue with "+
+		return 0, false, fmt.Errorf("%w: %s contains etcd's member directory and was left unchanged; to continue with "+
 			"etcd's data, use etcd's settings (see pontoon help etcd); otherwise, move that directory away", ErrRefused, dir)
 	case etcdErr != nil:
-		return false, dataDirError(dir, etcdErr)
+		return 0, false, dataDirError(dir, etcdErr)
 	case errors.Is(err, fs.ErrNotExist):
-		return true, nil
+		return CurrentFormat, true, nil
 	case errors.Is(err, errBadFormat):
 		if hasOwnLockFile(dir) || ReadOwner(dir).MemberID != 0 {
-			return false, nil // Load reports the damage
+			return 0, false, nil // Load reports the damage
 		}
-		return false, fmt.Errorf("%w: %s has an invalid format file and does not appear to belong to a member, "+
+		return 0, false, fmt.Errorf("%w: %s has an invalid format file and does not appear to belong to a member, "+
 			"so it was not changed; check --data-dir; %s", ErrRefused, dir, replaceHint)
 	case err != nil:
-		return false, dataDirError(dir, err)
-	case found == 0:
-		return false, missingFormatError(dir)
-	case found != format:
-		return false, fmt.Errorf("%w: %s was not written by this version of Pontoon (format %d, not %d) and was not changed; "+
-			"start this member with the version that wrote it, or choose another --data-dir", ErrRefused, dir, found, format)
+		return 0, false, dataDirError(dir, err)
+	case format == 0:
+		return 0, false, missingFormatError(dir)
+	case format < Format12:
+		return 0, false, fmt.Errorf("%w: %s has format %d, which this version cannot open, and was not changed; %s",
+			ErrRefused, dir, format, EarlierFormatHint)
+	case format > CurrentFormat:
+		return 0, false, fmt.Errorf("%w: %s has format %d and was not changed: %w", ErrRefused, dir, format, codec.ErrUnknownVersion)
 	}
-	return false, nil
+	return format, false, nil
+}
+
+// Format returns the format of the cluster, or zero if the file "format" is damaged.
+func (s *Store) Format() int { return s.format }
+
+// SetFormat sets the format for Bootstrap and Succeed to that of the cluster that this member joins.
+func (s *Store) SetFormat(format int) { s.format = format }
+
+// ForgetFormat lets a build with any format use a directory that has no data yet. Afterward, only Close may be called.
+func (s *Store) ForgetFormat() error {
+	if s.Exists() {
+		return nil
+	}
+	return os.Remove(filepath.Join(s.Dir, formatFile))
 }
 
 // hasOwnLockFile reports whether recordHolder has written the file LOCK in dir. Other databases use the same name.
@@ -57,16 +96,44 @@ func hasOwnLockFile(dir string) bool {
 	return strings.HasPrefix(string(holder), "process ")
 }
 
-// missingFormatError explains how to restore the format file, whose content is the same for all releases.
+// NoFormatError refuses a directory that has data but no readable file "format". Only replaying the log can show the
+// format, so package join adds the advice.
+type NoFormatError struct {
+	Dir     string
+	problem string
+}
+
+func (e *NoFormatError) Error() string {
+	return fmt.Sprintf("%v: %s is %s, and the directory was not changed", ErrRefused, filepath.Join(e.Dir, formatFile), e.problem)
+}
+
+func (e *NoFormatError) Unwrap() error { return ErrRefused }
+
 func missingFormatError(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, "snap", "db")); err == nil { // etcd's log is also named wal
 		return fmt.Errorf("%w: %s is etcd's member directory; set --data-dir to its parent", ErrRefused, dir)
 	}
-	path := filepath.Join(dir, formatFile)
+	return &NoFormatError{Dir: dir, problem: "missing"}
+}
+
+// FormatHint says how to restore the file "format" in dir.
+func FormatHint(dir string, format int) string {
+	if absolute, err := filepath.Abs(dir); err == nil { // the operator may be in another directory
+		dir = absolute
+	}
 	line := strings.TrimSpace(addChecksum(strconv.Itoa(format)))
-	return fmt.Errorf("%w: %s is missing, and the directory was not changed; if Pontoon did not create the directory, "+
-		"choose another --data-dir; otherwise, restore the file by running this as the member's user: echo %s > %s",
-		ErrRefused, path, line, shell.Quote(path))
+	return fmt.Sprintf("restore the file by running this as the member's user: echo %s > %s",
+		line, shell.Quote(filepath.Join(dir, formatFile)))
+}
+
+// ReadInFormat returns what Salvage would if dir had this format, or nil if no snapshot can be read in it. It changes
+// nothing. The only errors are those of the environment.
+func ReadInFormat(dir string, format int) (*Loaded, error) {
+	loaded, err := (&Store{Dir: dir, format: format}).salvage((*Store).ReadSnapshot)
+	if isEnvironmentError(err) {
+		return nil, unreadable(err)
+	}
+	return loaded, nil
 }
 
 func hasEtcdData(dir string) (bool, error) {
@@ -92,10 +159,12 @@ func readFormat(dir string) (found int, err error) {
 	return found, err
 }
 
-// recordFormat writes the format file of a new directory. The caller holds the lock. The format is checked again,
+// recordFormat sets s.format, and writes it to a new directory. The caller holds the lock. The format is checked again,
 // because the previous holder of the lock may have been another version.
 func (s *Store) recordFormat() error {
-	if isNew, err := checkFormat(s.Dir); err != nil || !isNew {
+	format, isNew, err := checkFormat(s.Dir)
+	s.format = format
+	if err != nil || !isNew {
 		return err
 	}
 	if err := writeJSON(filepath.Join(s.Dir, formatFile), format); err != nil {

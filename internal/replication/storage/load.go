@@ -19,6 +19,7 @@ import (
 
 // Loaded is what Load has read from disk.
 type Loaded struct {
+	Format  int // see Store.Format
 	Meta    Metadata
 	Hard    *raftpb.HardState
 	Entries []*raftpb.Entry // the log after Snap
@@ -111,6 +112,7 @@ func (s *Store) Load() (*Loaded, error) {
 		return nil, damaged("the log in %s cannot be opened after entry %d: %w", s.LogDir(), loaded.Last(), err)
 	}
 	s.meta = content.meta
+	loaded.Format = s.format
 	return loaded, s.openMark(syncMark{writes: content.writes, term: content.hard.GetTerm()})
 }
 

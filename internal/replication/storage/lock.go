@@ -28,7 +28,7 @@ func (s *Store) lockForWriting() error {
 	if _, err := s.awaitLock(s.Dir, tryLockDirExclusive); err != nil {
 		return err
 	}
-	if _, err := checkFormat(s.Dir); err != nil {
+	if _, _, err := checkFormat(s.Dir); err != nil {
 		return err
 	}
 	if err := s.checkLogDir(); err != nil {

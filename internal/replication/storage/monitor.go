@@ -92,10 +92,19 @@ func (s *Store) checkFiles(index uint64) error {
 	return errors.Join(
 		s.checkSegments(index),
 		s.checkSnapshot(index),
-		checkSmallFile(filepath.Join(s.Dir, formatFile), format),
+		s.checkFormatFile(),
 		checkSmallFile(s.startsPath(), s.starts),
 		checkNotEmptied(s.markPath()), // the member can start without this file
 	)
+}
+
+// checkFormatFile is like checkSmallFile for the file "format", but adds the command that restores the file.
+func (s *Store) checkFormatFile() error {
+	err := checkSmallFile(filepath.Join(s.Dir, formatFile), s.format)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w (%s)", err, FormatHint(s.Dir, s.format))
+	}
+	return err
 }
 
 // checkSegments returns an error that wraps fs.ErrNotExist if a start from the snapshot at index needs a log segment

@@ -215,7 +215,7 @@ func TestLinkedDirectories(t *testing.T) {
 
 // The report clears only when a small file has its original content again.
 func TestMonitorAfterSmallFileIsPutBack(t *testing.T) {
-	for name, outdated := range map[string]any{formatFile: format - 1, "starts": []handshake.Position{{Writes: 1}}} {
+	for name, outdated := range map[string]any{formatFile: Format12, "starts": []handshake.Position{{Writes: 1}}} {
 		synctest.Test(t, func(t *testing.T) {
 			s := monitor(t)
 			path := filepath.Join(s.Dir, name)

@@ -22,6 +22,9 @@ func (s *Store) Salvage() (*Loaded, error) {
 	if err := s.CheckNotNewer(); err != nil {
 		return nil, err
 	}
+	if s.format == 0 {
+		return nil, &NoFormatError{Dir: s.Dir, problem: "damaged"}
+	}
 	loaded, incomplete := s.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
 		return nil, damaged("%w", incomplete)
@@ -61,7 +64,7 @@ func headerOnly(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
 // because that record may be lost. Every snapshot contains only committed entries.
 func (s *Store) salvage(read snapshotReader) (loaded *Loaded, incomplete error) {
 	for _, dir := range []string{s.Dir, s.oldDir()} {
-		from := &Store{Dir: dir, log: s.log}
+		from := &Store{Dir: dir, log: s.log, format: s.format}
 		files, err := from.Snapshots()
 		if isEnvironmentError(err) {
 			return nil, err

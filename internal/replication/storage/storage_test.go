@@ -479,7 +479,8 @@ func TestInstallInterrupted(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "x")
 		openTestDir(t, dir).mustClose(t)
 		steps := []error{
-			os.CopyFS(filepath.Join(dir, "snap"), os.DirFS(filepath.Join(after, "snap"))), (&Store{Dir: dir}).createSmallFiles(),
+			os.CopyFS(filepath.Join(dir, "snap"), os.DirFS(filepath.Join(after, "snap"))),
+			(&Store{Dir: dir, format: CurrentFormat}).createSmallFiles(),
 		}
 		newLog, oldLog := os.DirFS(filepath.Join(after, "wal")), os.DirFS(filepath.Join(before, "wal"))
 		if x.wal && x.want == 10 {

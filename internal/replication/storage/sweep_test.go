@@ -222,6 +222,12 @@ func (f *fixture) salvage(t *testing.T) (wrong string) {
 	if r, err := d.Retired(); err != nil || r.Owner != (Owner{ClusterID: singleMember().ClusterID, MemberID: 1}) {
 		return fmt.Sprintf("retired as %+v, %v", r, err)
 	}
+	if d.Format() == 0 { // the operator must restore the file first
+		if _, err := d.Salvage(); !errors.As(err, new(*NoFormatError)) {
+			return fmt.Sprintf("without a format, Salvage returned %v, want a NoFormatError", err)
+		}
+		must(t, errors.Join(writeJSON(filepath.Join(f.dir, formatFile), CurrentFormat), d.recordFormat()))
+	}
 	r, err := d.Salvage() // there are three snapshots, so at least two are intact
 	if err != nil {
 		return err.Error()

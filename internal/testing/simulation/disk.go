@@ -155,7 +155,7 @@ func (d *Disk) load() (*storage.Loaded, error) {
 	case d.logDamaged:
 		return nil, fmt.Errorf("the log is %w", storage.ErrDamaged)
 	}
-	r := &storage.Loaded{Meta: d.meta, Hard: &raftpb.HardState{}, State: kv.NewState()}
+	r := &storage.Loaded{Format: d.m.w.format(), Meta: d.meta, Hard: &raftpb.HardState{}, State: kv.NewState()}
 	var marks []*raftpb.SnapshotMetadata
 	var ents []*raftpb.Entry
 	for _, rec := range d.log.Records() {
@@ -354,12 +354,19 @@ func (d *Disk) ReadSnapshot(index uint64) (storage.SnapshotHeader, *kv.State, er
 	if err != nil {
 		return h, nil, err
 	}
-	head, state, err := kv.ReadSnapshot(bytes.NewReader(b))
+	head, err := kv.ReadSnapshotHeader(bytes.NewReader(b))
 	if err != nil {
 		return h, nil, err
 	}
 	if h, err = storage.DecodeHeader(head); err != nil {
 		return h, nil, err
+	}
+	_, state, err := h.Reader(d.m.w.format())(bytes.NewReader(b))
+	if err != nil {
+		return h, nil, err
+	}
+	if storage.UsesFormat12(d.m.w.format(), h.Members) && state.History().Released() > 0 {
+		d.m.w.cover.Hit("level/format 12 with an archive")
 	}
 	if h.Index != index || state.Applied() != index {
 		return h, nil, fmt.Errorf("snapshot %d has the data of entry %d and the header of entry %d",

@@ -216,5 +216,5 @@ func Markers() (markers []string) {
 		"disk/behind the data", "disk/install and more entries", "transfer/hung disk", "transfer/priority",
 		"apply/behind", "write/done", "write/unknown", "read/done", "read/failed",
 		"history/compacted", "read/compacted",
-		"level/1", "level/2", "level/3", "level/refused", "level/ended")
+		"level/1", "level/2", "level/3", "level/refused", "level/ended", "level/format 12 with an archive")
 }

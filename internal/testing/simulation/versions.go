@@ -29,6 +29,15 @@ func (w *world) firstLevel() int {
 	return newestLevel
 }
 
+// format returns the format in which the cluster was created. A cluster with format 12 converts its data when the level
+// rises, which may happen at any moment and during any fault.
+func (w *world) format() int {
+	if w.prof.versions && w.seed%4 != 0 {
+		return storage.Format12
+	}
+	return storage.CurrentFormat
+}
+
 // chooseVersion chooses the version of the next process. A version that is too old for the cluster refuses to start.
 func (w *world) chooseVersion(m *member, r *storage.Loaded) {
 	if w.prof.versions && !w.healed && w.versions.Chance(0.4) {
