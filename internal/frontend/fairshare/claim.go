@@ -23,9 +23,13 @@ type Claim struct {
 	awaited   int64 // the part of held that Wait has reserved
 }
 
-// Cover raises the reservation to n bytes of b without waiting, and reports whether this was possible. If not, nothing
-// remains reserved. The principal must be the same in all calls.
+// Cover raises the reservation to n bytes of b or b.Huge without waiting, and reports whether this was possible. If
+// not, nothing remains reserved. The principal must be the same in all calls.
 func (c *Claim) Cover(b *Budget, principal string, n int64) bool {
+	hasTurn := c.held > 0 && c.budget == b.Huge // a read that runs again may begin with less than it has waited for
+	if b.Huge != nil && (n > b.Limit/3 || hasTurn) {
+		b = b.Huge
+	}
 	if b != c.budget {
 		c.Release()
 	}
@@ -51,10 +55,15 @@ func (c *Claim) grow(n int64) bool {
 		b.Force(c.principal, n-c.held)
 		return true
 	}
-	if c.held == 0 && b.queues.has(queueFor(c.principal, n)) {
-		return false
+	if c.held == 0 {
+		return b.tryClaim(c.principal, n)
 	}
 	return b.tryReserve(c.principal, n-c.held, b.spare())
+}
+
+// tryClaim reserves n bytes unless that would overtake a claim in the same queue, and reports whether it did.
+func (b *Budget) tryClaim(principal string, n int64) bool {
+	return !b.queues.has(b.queueFor(principal, n)) && b.tryReserve(principal, n, b.spare())
 }
 
 // spare returns the number of bytes that claims leave free.
@@ -68,9 +77,7 @@ func (c *Claim) MustWait() bool { return c.wanted > 0 }
 func (c *Claim) Wait(ctx context.Context) error {
 	n := c.wanted
 	c.wanted = 0
-	err := c.budget.inTurn(ctx, queueFor(c.principal, n), func() error {
-		return c.budget.reserve(ctx, c.principal, n, c.budget.spare())
-	})
+	err := c.budget.inTurn(ctx, c.budget.queueFor(c.principal, n), func() error { return c.reserve(ctx, n) })
 	if err != nil {
 		return err
 	}
@@ -79,37 +86,42 @@ func (c *Claim) Wait(ctx context.Context) error {
 	return nil
 }
 
-// longWait is the time after which ReserveInTurn reports a delay. Clients that do not read are disconnected sooner.
-const longWait = 10 * time.Second
+// overtakenFor is how long a large claim waits at the front of its queue before it tries Budget.Huge.
+const overtakenFor = time.Second
 
-// ReserveInTurn reserves n bytes as a Claim does, for a caller that holds no other part of b. It suits the messages of
-// watches, thousands of which may wait at once. It reports a long wait to log, which may be nil. It returns
-// errs.Overloaded if ctx ends first.
-func (b *Budget) ReserveInTurn(ctx context.Context, principal string, n int64, log *metrics.Refusals) error {
-	var c Claim
-	huge := n > b.Limit/3
-	if !huge && c.Cover(b, principal, n) {
-		return nil
+// reserve waits for n bytes. A steady flow of smaller claims takes all memory as soon as it is released, so a large
+// claim that has waited for a while also accepts free memory in Budget.Huge.
+func (c *Claim) reserve(ctx context.Context, n int64) error {
+	b := c.budget
+	if b.Huge == nil || n <= b.Limit/16 {
+		return b.reserve(ctx, c.principal, n, b.spare())
 	}
-
-	warning := time.AfterFunc(longWait, func() { log.WatchDelayed(b.Name) })
-	defer warning.Stop()
-	if huge {
-		return b.overdraw(ctx, principal, n)
-	}
-	return c.Wait(ctx)
-}
-
-// overdraw reserves n bytes as soon as any memory is free. A message that needs most of a share would otherwise wait
-// forever while smaller ones overtake it. All such messages use one queue, so at most one of them exceeds the limit.
-func (b *Budget) overdraw(ctx context.Context, principal string, n int64) error {
-	return b.inTurn(ctx, queueKey{sizeBits: -1}, func() error {
-		if err := b.reserve(ctx, principal, 1, b.spare()); err != nil {
+	for {
+		limited, cancel := context.WithTimeout(ctx, overtakenFor)
+		err := b.reserve(limited, c.principal, n, b.spare())
+		cancel()
+		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		b.Force(principal, n-1)
+		if b.Huge.tryClaim(c.principal, n) {
+			c.budget = b.Huge
+			return nil
+		}
+	}
+}
+
+// longWait is the time after which Await reports a delay. Clients that do not read are disconnected sooner.
+const longWait = 10 * time.Second
+
+// Await is Cover followed by Wait, for a response that must not be dropped. It suits the messages of watches, thousands
+// of which may wait at once. It reports a long wait to log, which may be nil.
+func (c *Claim) Await(ctx context.Context, b *Budget, principal string, n int64, log *metrics.Refusals) error {
+	if c.Cover(b, principal, n) {
 		return nil
-	})
+	}
+	warning := time.AfterFunc(longWait, func() { log.WatchDelayed(b.Name) })
+	defer warning.Stop()
+	return c.Wait(ctx)
 }
 
 // inTurn joins a queue, and calls reserve on reaching the front. It returns errs.Overloaded if ctx ends before that.
@@ -126,6 +138,9 @@ func (b *Budget) inTurn(ctx context.Context, key queueKey, reserve func() error)
 	}
 	return reserve()
 }
+
+// Held returns the n reserved bytes, and the budget that they are in.
+func (c *Claim) Held() (b *Budget, n int64) { return c.budget, c.held }
 
 // Take empties the claim, and returns its n reserved bytes, which the caller must release in b.
 func (c *Claim) Take() (b *Budget, n int64) {
@@ -152,14 +167,19 @@ type claimQueues struct {
 	}
 }
 
-// queueKey selects a queue. A claim waits neither behind another token, whose share may be used up, nor behind a claim
-// of more than twice its size, which may need the whole budget.
+// queueKey selects a queue. Except in Budget.Huge, a claim waits neither behind another token, whose share may be used
+// up, nor behind a claim of more than twice its size.
 type queueKey struct {
 	principal string
 	sizeBits  int
 }
 
-func queueFor(principal string, n int64) queueKey { return queueKey{principal, bits.Len64(uint64(n))} }
+func (b *Budget) queueFor(principal string, n int64) queueKey {
+	if b.inOrder {
+		return queueKey{}
+	}
+	return queueKey{principal, bits.Len64(uint64(n))}
+}
 
 type claimQueue struct {
 	turn   chan struct{} // a semaphore with one slot, which the first claim holds
@@ -203,5 +223,11 @@ func (q *claimQueues) leave(key queueKey) {
 	}
 }
 
-// WaitingClaims returns the number of claims that are waiting for this budget.
-func (b *Budget) WaitingClaims() int { return int(b.queues.length.Load()) }
+// WaitingClaims returns the number of claims that are waiting for this budget, or for b.Huge.
+func (b *Budget) WaitingClaims() int {
+	n := int(b.queues.length.Load())
+	if b.Huge != nil {
+		n += b.Huge.WaitingClaims()
+	}
+	return n
+}

@@ -1,6 +1,7 @@
 package fairshare
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -75,20 +76,64 @@ func TestClaimGrowsAfterWait(t *testing.T) {
 	}
 }
 
-// A huge message does not wait for an empty budget, but only one at a time exceeds the limit.
-func TestHugeMessagesTakeTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b := &Budget{Limit: 1000}
-		b.Force("reader", 100)
-		for range 3 {
-			go b.ReserveInTurn(t.Context(), "watcher", 2000, nil)
+// A huge claim neither waits for smaller ones nor delays them, and huge claims share their budget if they fit.
+func TestHugeClaimsHaveTheirOwnBudget(t *testing.T) {
+	memory := NewMemory(1200)
+	for _, b := range []*Budget{&memory.Responses, &memory.Results} {
+		var before, huge, after, other Claim
+		if !before.Cover(b, "a", 50) || !huge.Cover(b, "a", 2*b.Limit) || !after.Cover(b, "a", 50) {
+			t.Errorf("%s: a claim has to wait, want all to be served", b.Name)
 		}
-		for range 3 {
+		if !huge.Cover(b, "a", 1) || b.Huge.Used() != 2*b.Limit {
+			t.Errorf("%s: the huge claim has %d bytes after asking for less, want all it had", b.Name, b.Huge.Used())
+		}
+		if other.Cover(b, "", b.Limit*2/5) {
+			t.Errorf("%s: two huge claims exceed the budget together, want one to wait", b.Name)
+		}
+		huge.Release()
+		if !other.Cover(b, "", b.Limit*2/5) || !huge.Cover(b, "", b.Limit*2/5) {
+			t.Errorf("%s: two huge claims that fit together were not served", b.Name)
+		}
+	}
+}
+
+// Huge claims are served in order, regardless of their sizes and tokens.
+func TestHugeClaimsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &NewMemory(1000).Responses
+		sizes := []int64{400, 2000, 350, 2000}
+		claims := make([]Claim, len(sizes))
+		for i, n := range sizes {
+			go claims[i].Await(t.Context(), b, []string{"", "token"}[i%2], n, nil)
 			synctest.Wait()
-			if got := b.Used(); got != 2100 {
-				t.Fatalf("%d bytes are reserved, want 2100 for the reader and one message", got)
+		}
+		for i, want := range sizes {
+			if got, waiting := b.Huge.Used(), b.WaitingClaims(); got != want || waiting != len(sizes)-1-i {
+				t.Fatalf("%d bytes are reserved and %d claims wait, want %d bytes for claim %d", got, waiting, want, i)
 			}
-			b.Release("watcher", 2000)
+			claims[i].Release()
+			synctest.Wait()
+		}
+	})
+}
+
+// A large claim is served even if smaller ones never leave enough room for it.
+func TestLargeClaimDoesNotStarve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &NewMemory(1000).Responses
+		b.Force("", 800)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*overtakenFor)
+		defer cancel()
+		var c Claim
+		if err := c.Await(ctx, b, "", 300, nil); err != nil {
+			t.Fatal(err)
+		}
+		if !c.Cover(b, "", 300) {
+			t.Error("the claim has lost the memory that it waited for")
+		}
+		c.Release()
+		if b.Used() != 800 || b.Huge.Used() != 0 {
+			t.Errorf("%d and %d bytes remain reserved, want 800 and 0", b.Used(), b.Huge.Used())
 		}
 	})
 }
@@ -101,12 +146,15 @@ func TestLongWaitIsLogged(t *testing.T) {
 			refusals := metrics.NewRefusals(nil, zap.New(core))
 			b := &NewMemory(1000).Responses
 			for want, wait := range []time.Duration{longWait / 2, 2 * longWait} {
-				b.Force("", b.Limit)
-				time.AfterFunc(wait, func() { b.Release("", b.Limit) })
-				if err := b.ReserveInTurn(t.Context(), "", size, refusals); err != nil {
+				for _, full := range []*Budget{b, b.Huge} {
+					full.Force("", full.Limit)
+					time.AfterFunc(wait, func() { full.Release("", full.Limit) })
+				}
+				var c Claim
+				if err := c.Await(t.Context(), b, "", size, refusals); err != nil {
 					t.Fatal(err)
 				}
-				b.Release("", size)
+				c.Release()
 				time.Sleep(longWait)
 				if got := logs.FilterMessageSnippet("limit response_memory reached").Len(); got != want {
 					t.Errorf("a wait of %v for %d bytes caused %d warnings, want %d", wait, size, got, want)

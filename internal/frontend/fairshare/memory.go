@@ -20,6 +20,7 @@ type Memory struct {
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
 	Calls     Budget // the same for gRPC, including small responses, except those to reads and watches
 	Renewals  Budget // leases that a stream of etcd's API renews together, and their responses while Calls is full
+	Writes    Budget // responses to applied writes of etcd's API, while their usual budget is full
 	Public    Budget // gRPC calls that need no token
 
 	// SmallReads is for small responses to gRPC reads. In Calls, a burst of them would leave no room for writes.
@@ -29,20 +30,25 @@ type Memory struct {
 }
 
 // NewMemory returns budgets of limit bytes each, except that Renewals and Public get an eighth of that, SmallEvents
-// gets a quarter, and Results and SmallReads divide limit between them.
+// and Writes get a quarter, and Results and SmallReads divide limit between them.
 func NewMemory(limit int64) *Memory {
-	return &Memory{
+	m := &Memory{
 		Requests:  Budget{Name: errs.LimitRequestMemory, Limit: limit},
 		Results:   Budget{Name: errs.LimitResultMemory, Limit: limit - limit/4},
 		Responses: Budget{Name: errs.LimitResponseMemory, Limit: limit},
 		Streams:   Budget{Name: errs.LimitStreamMemory, Limit: limit},
 		Calls:     Budget{Name: errs.LimitCallMemory, Limit: limit},
 		Renewals:  Budget{Name: errs.LimitResponseMemory, Limit: limit / 8},
+		Writes:    Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
 		Public:    Budget{Name: errs.LimitUnidentified, Limit: limit / 8},
 
 		SmallReads:  Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
 		SmallEvents: Budget{Name: errs.LimitResponseMemory, Limit: limit / 4},
 	}
+	for _, b := range []*Budget{&m.Results, &m.Responses} {
+		b.Huge = &Budget{Name: b.Name, Limit: b.Limit, inOrder: true}
+	}
+	return m
 }
 
 // Budget is a number of bytes, which tokens share as described for Slots. Reserve memory before you allocate it, and
@@ -53,7 +59,11 @@ type Budget struct {
 	// Reclaim, if it is not nil, is called when a principal cannot reserve n bytes. It takes memory back from a client
 	// that is not reading, and reports whether it found such a client. Set it before the budget is in use.
 	Reclaim func(principal string, n int64) bool
+	// Huge, if it is not nil, serves the claims that need more than a third of this budget. Here, such a claim would
+	// block all others once it is served, and could wait forever while smaller ones overtake it.
+	Huge *Budget
 
+	inOrder bool // no claim overtakes another, so even one that needs the whole budget gets its turn
 	bytes   Slots
 	queues  claimQueues
 	waiting atomic.Int32

@@ -34,6 +34,7 @@ func TestResponseBudget(t *testing.T) {
 	newAPI := func(t *testing.T) (*testAPI, func(request string) *rawhttp.Conn) {
 		l := testLimits()
 		l.Memory.Responses.Limit = 1 << 20
+		l.Memory.Responses.Huge = nil // with this limit, all the values would count as huge
 		h, b := newReferenceAPI(t, l)
 		for _, key := range []string{"a", "b", "c"} {
 			b.do(put(key, strings.Repeat("x", size)))

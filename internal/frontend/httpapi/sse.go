@@ -127,8 +127,8 @@ func (s *changeStream) note(event string, id, revision int64, flags string) {
 
 // write passes the buffer to net/http, which sends it when it fills a packet.
 func (s *changeStream) write() {
-	if s.c.responseBytes > 0 {
-		defer s.c.conn.CloseIfStuck(&s.c.api.limits.Memory.Responses)()
+	if budget, held := s.c.claim.Held(); held > 0 {
+		defer s.c.conn.CloseIfStuck(budget)()
 	}
 	if s.err == nil {
 		var n int
