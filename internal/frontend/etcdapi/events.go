@@ -6,7 +6,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"pontoon/internal/data/history"
-	"pontoon/internal/frontend"
 )
 
 // eventMessage is a response whose events are not encoded yet. They are read twice: load measures them, and append
@@ -19,8 +18,9 @@ type eventMessage struct {
 	events iter.Seq[*history.Event]
 	cache  *eventCache // Nil for events from the history, which other watches are unlikely to need.
 
-	fragments []fragment // The message is sent once for each of these.
-	current   fragment   // The fragment being sent.
+	fragmentBytes int        // The size at which a fragment ends.
+	fragments     []fragment // The message is sent once for each of these.
+	current       fragment   // The fragment being sent.
 
 	// These belong to append. As local variables, they would be allocated for each message.
 	encoded []byte
@@ -52,7 +52,7 @@ func (m *eventMessage) measure(e *history.Event) (more bool) {
 	}
 
 	last := &m.fragments[len(m.fragments)-1]
-	if m.watch.fragment && last.size+size >= frontend.DefaultEtcdRequest {
+	if m.watch.fragment && last.size+size >= m.fragmentBytes {
 		m.fragments = append(m.fragments, fragment{first: last.next, next: last.next + 1, size: size})
 	} else {
 		last.next++

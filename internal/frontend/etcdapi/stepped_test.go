@@ -194,6 +194,19 @@ func TestReplayFragments(t *testing.T) {
 	}
 }
 
+// A client may accept no larger messages than the member does, so a lower limit for requests also applies to fragments.
+func TestFragmentsFollowRequestLimit(t *testing.T) {
+	n := serve(t)
+	n.server.limits.Etcd.RequestBytes = 100 << 10
+	value := make([]byte, 400<<10)
+	n.Apply(txnCommand(kv.TxnOp{Op: kv.OpPut, Key: "a", Value: value}, kv.TxnOp{Op: kv.OpPut, Key: "b", Value: value}))
+	w := n.steppedWatch(directCall(t), t)
+	w.open(`key: "a" range_end: "z" start_revision: 2 fragment: true`)
+	if got := strings.ReplaceAll(w.drain(), string(value), "v"); got != "0@2 created; 0@2 put a=v:2 …; 0@2 put b=v:2" {
+		t.Errorf("got %.200s, want two fragments", got)
+	}
+}
+
 // Only watches that request progress notifications get them, and only after a period without events.
 func TestProgressOnlyWhenIdle(t *testing.T) {
 	n := serve(t)
