@@ -8,19 +8,18 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
+	"pontoon/internal/base/durable"
 	"pontoon/internal/base/shell"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/join"
-	"pontoon/internal/replication/storage"
 )
 
 func etcdExportCommand() *cobra.Command {
@@ -170,28 +169,17 @@ func checkAbsent(name string) error {
 // writeNewFile creates a file that only this user can read. The file gets its final name only once it is complete and
 // on disk. writeNewFile fails if that name already exists.
 func writeNewFile(name string, write func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".part-")
+	f, err := durable.CreateTemp(name)
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	defer f.Close() // Sync reports write errors
-
 	buffered := bufio.NewWriterSize(f, 256<<10)
-	if err := write(buffered); err != nil {
-		return err
+	err = write(buffered)
+	if err == nil {
+		err = buffered.Flush()
 	}
-	if err := errors.Join(buffered.Flush(), f.Sync()); err != nil {
-		return err
+	if err != nil {
+		return errors.Join(err, durable.Discard(f))
 	}
-
-	if os.Link(f.Name(), name) != nil { // the name exists, or the file system has no hard links
-		if err := checkAbsent(name); err != nil {
-			return err
-		}
-		if err := os.Rename(f.Name(), name); err != nil {
-			return err
-		}
-	}
-	return storage.SyncName(name)
+	return durable.Commit(f, name, durable.Options{Exclusive: true})
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"pontoon/internal/base/durable"
 )
 
 // Each pipe keeps its contents, even if a later pipe gets the same name.
@@ -63,7 +65,7 @@ func TestReadFileReloadsPipe(t *testing.T) {
 // Once a regular file replaces a pipe, ReadFile must forget the pipe's contents, or an old secret could come back.
 func TestReadFileForgetsReplacedPipe(t *testing.T) {
 	name := newPipe(t, "old")
-	if err := WriteFile(name, []byte("new")); err != nil {
+	if err := durable.WriteFile(name, []byte("new")); err != nil {
 		t.Fatal(err)
 	}
 	checkContents(t, name, "with a regular file", "new")

@@ -26,10 +26,10 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/base/durable"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/replication/storage"
 )
 
 // interval is the time between checks of the newest backup, and the shortest time until a failed backup is retried. It
@@ -343,7 +343,7 @@ func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
 	if err := os.Mkdir(s.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
-	if err := storage.SyncName(filepath.Clean(s.Dir)); err != nil { // an earlier process may have created it
+	if err := durable.SyncName(filepath.Clean(s.Dir)); err != nil { // an earlier process may have created it
 		return nil, err
 	}
 	// Only this process uses the name of the temporary file. If the file exists, it is left over from an interrupted

@@ -84,9 +84,6 @@ func hasLessThan(f *os.File, n int64) bool {
 	return err == nil && availableBytes(&st) < n
 }
 
-// syncAll syncs all file systems.
-func syncAll() { syscall.Sync() }
-
 func tryLockDirExclusive(dir string) (*fileutil.LockedFile, error) {
 	return tryLockDir(dir, syscall.LOCK_EX)
 }

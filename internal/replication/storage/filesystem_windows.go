@@ -17,8 +17,6 @@ func FreeSpace(string) (int64, error) { return 0, errors.ErrUnsupported }
 
 func hasLessThan(*os.File, int64) bool { return false }
 
-func syncAll() {}
-
 func tryLockShared(string) (*fileutil.LockedFile, error) { return nil, errors.ErrUnsupported }
 
 func tryLockDirShared(string) (*fileutil.LockedFile, error) { return nil, errors.ErrUnsupported }

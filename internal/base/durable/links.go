@@ -1,0 +1,58 @@
+package durable
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// maxLinks is the length of the longest chain of symbolic links, as in Linux.
+const maxLinks = 40
+
+// FollowLinks returns the file that a write to name would change: name itself, or the target of the symbolic links
+// there. That file need not exist. Use FollowLinks only for names that the user has chosen.
+func FollowLinks(name string) (string, error) {
+	for range maxLinks {
+		info, err := os.Lstat(name)
+		if errors.Is(err, fs.ErrNotExist) {
+			return name, nil
+		}
+		if err != nil {
+			return "", err
+		}
+		if info.Mode().Type() != fs.ModeSymlink {
+			return name, nil
+		}
+		name, err = readLink(name, info)
+		if err != nil {
+			return "", err
+		}
+	}
+	return "", fmt.Errorf("%s: too many levels of symbolic links", name)
+}
+
+// readLink returns the path of a link's target. It avoids filepath.Dir and Join until the directories are resolved,
+// because these functions remove "link/.." instead of following it.
+func readLink(name string, info fs.FileInfo) (string, error) {
+	dir, _ := filepath.Split(name)
+	if err := checkLinkOwner(cmp.Or(dir, "."), info); err != nil {
+		return "", err
+	}
+	target, err := os.Readlink(name)
+	if err != nil {
+		return "", err
+	}
+	if !filepath.IsAbs(target) {
+		target = dir + target
+	}
+
+	dir, base := filepath.Split(target)
+	dir, err = filepath.EvalSymlinks(cmp.Or(dir, "."))
+	if err != nil {
+		return "", err
+	}
+	return filepath.Join(dir, base), nil
+}
