@@ -60,7 +60,7 @@ func TestStoredForms(t *testing.T) {
 		{"UTF-16BE", inUTF16(t, plain, unicode.BigEndian, unicode.UseBOM), "UTF-16"},
 		{"UTF-16 without a mark", inUTF16(t, plain, unicode.LittleEndian, unicode.IgnoreBOM), "UTF-16"},
 		{"invalid UTF-8 after a mark", "\ufeff" + strings.Replace(plain, `"v"`, "\"\xfc\"", 1), "UTF-8"},
-		{"one byte", "{", "cannot be restored"},
+		{"one byte", "{", "not an export or a backup"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s, err := Opener{Identities: []age.Identity{id}}.Stream(t.Context(), "backup", func(w io.Writer) error {
