@@ -129,7 +129,7 @@ const (
 		pontoon token create admin --write '' --cluster --tokens > admin.token
 		alias etcdctl='etcdctl --command-timeout 1m --endpoints 10.0.0.1:2379 --cacert ca.pem --user root:$(pontoon token)'`
 	withoutSecret = `scheme=http tls=
-		export PONTOON_ENDPOINTS=10.0.0.1:9121,10.0.0.2:9121,10.0.0.3:9121
+		export PONTOON_ENDPOINTS=http://10.0.0.1:9121,http://10.0.0.2:9121,http://10.0.0.3:9121
 		pontoon token create admin --write '' --cluster --tokens > admin.token
 		export PONTOON_TOKEN=$(cat admin.token)
 		pontoon token create web --write web/; pontoon put web/greeting hello
@@ -409,7 +409,7 @@ func (s *machines) followAdvice(l leak, text string) {
 // or is rejected with status 4xx or a TLS alert, so that an outage does not count as a rejection.
 func (s *machines) checkAccess(l leak, want bool) {
 	s.T.Helper()
-	s.do("pontoon get web/greeting --endpoints 10.0.0.1:9121") // waits until the probed member has all changes
+	s.do("pontoon get web/greeting --endpoints $scheme://10.0.0.1:9121") // waits until the probed member has all changes
 	for _, probe := range l.probes {
 		var output string
 		has := func(text string) bool { return strings.Contains(output, text) }
