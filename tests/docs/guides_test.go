@@ -31,7 +31,7 @@ func newPlaintextCluster(t *testing.T) *machines {
 // releases the lock when the file is deleted.
 const tlsSetup = `
 	members=10.0.0.1:PORT,10.0.0.2:PORT,10.0.0.3:PORT
-	plain() { env -u PONTOON_SECRET_FILE PONTOON_ENDPOINTS=$(echo $members | sed s/PORT/9121/g) "$@"; }
+	plain() { env -u PONTOON_SECRET_FILE PONTOON_ENDPOINTS=$(echo $members | sed 's#\([0-9.]*\):PORT#http://\1:9121#g') "$@"; }
 	etcd() { command etcdctl --command-timeout 1m --endpoints $(echo $members | sed s/PORT/2379/g) "$@"; }
 	echo 'touch $1.held; while [ -e $1.held ]; do sleep 0.1; done' > hold
 	hold() { name=$1; shift; "$@" -- sh hold $name > $name.log 2>&1 & holder=$!; until [ -e $name.held ]; do sleep 0.1; done; }
