@@ -62,6 +62,10 @@ func (u *Finder) fromBackup(
 	if errors.Is(err, errNoBackup) {
 		failure := BeyondHistory(h)
 		failure.Detail += "; " + err.Error()
+		if h.Hidden() > 0 && u.Request.Restricted() {
+			failure.Detail += fmt.Sprintf(" that this client may use: the revisions before %d were compacted or erased, "+
+				"so they need the right to write all keys", h.Hidden())
+		}
 		if len(u.Plan.Warnings) > 0 { // they name the skipped backups
 			failure.Detail += ". " + strings.Join(u.Plan.Warnings, " ")
 		}
@@ -126,7 +130,8 @@ func (u *Finder) WarnOfLaterValues() {
 }
 
 func (u *Finder) findLaterValues(ctx context.Context) (bool, error) {
-	h, err := u.Store.History(ctx, frontend.ReadOptions{Stale: true}) // h is at least as new as the base
+	o := frontend.ReadOptions{Stale: true, Restricted: u.Request.Restricted()}
+	h, err := u.Store.History(ctx, o) // h is at least as new as the base
 	if err != nil {
 		return false, err
 	}
@@ -160,7 +165,8 @@ func (u *Finder) findBackup(
 	}
 
 	for _, b := range slices.Backward(all) {
-		if !suitable(b) {
+		isHidden := b.Revision < h.Hidden() && u.Request.Restricted()
+		if isHidden || !suitable(b) {
 			continue
 		}
 		found := wanted == nil

@@ -64,6 +64,9 @@ func (u *Finder) Prepare() (planning.Source, error) {
 	if err != nil {
 		return nil, err
 	}
+	if u.Request.Restricted() {
+		state.DropHidden()
+	}
 	base, err := u.view(state, u.BaseRevision)
 	if err != nil {
 		return nil, err
