@@ -16,7 +16,7 @@ func (s *tokenStore) changeAuth(changes ...kv.AuthChange) {
 
 var rootUser = []kv.AuthChange{{Op: kv.AddUser, User: kv.Root}, {Op: kv.GrantRole, User: kv.Root, Role: kv.Root}}
 
-// An import of protected keys fails before it writes any key, unless the target will also require authentication.
+// An import of protected keys fails before it writes any key, unless the target already requires authentication.
 func TestProtectedKeysStayProtected(t *testing.T) {
 	var keys strings.Builder
 	for i := range 2 * maxChunkLines {
@@ -35,15 +35,16 @@ func TestProtectedKeysStayProtected(t *testing.T) {
 		call, backup string
 		before       []kv.AuthChange
 	}{
-		"declined tokens":     {"/v1/kv?restore&tokens=false", full, nil},
-		"an export of keys":   {"/v1/kv?restore", keysOnly, nil},
-		"only a secret":       {"/v1/kv?restore", secretOnly, nil},
-		"no admin":            {"/v1/kv?restore&tokens", noAdmin, nil},
-		"an existing user":    {"/v1/kv?restore", full, rootUser},
-		"the admin's name":    {"/v1/kv?restore&tokens", full, []kv.AuthChange{{Op: kv.AddUser, User: "admin"}}},
-		"an ordinary import":  {"/v1/kv?mode=create", full, nil},
-		"an atomic restore":   {"/v1/kv?restore&atomic", secretOnly, nil},
-		"a part of the store": {"/v1/undo?restore&prefix=k1", full, nil},
+		"tokens that come last": {"/v1/kv?restore", full, nil},
+		"declined tokens":       {"/v1/kv?restore&tokens=false", full, nil},
+		"an export of keys":     {"/v1/kv?restore", keysOnly, nil},
+		"only a secret":         {"/v1/kv?restore", secretOnly, nil},
+		"no admin":              {"/v1/kv?restore&tokens", noAdmin, nil},
+		"an existing user":      {"/v1/kv?restore", full, rootUser},
+		"the admin's name":      {"/v1/kv?restore&tokens", full, []kv.AuthChange{{Op: kv.AddUser, User: "admin"}}},
+		"an ordinary import":    {"/v1/kv?mode=create", full, nil},
+		"an atomic restore":     {"/v1/kv?restore&atomic", secretOnly, nil},
+		"a part of the store":   {"/v1/undo?restore&prefix=k1", full, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTokenStore(t, false)
@@ -54,16 +55,20 @@ func TestProtectedKeysStayProtected(t *testing.T) {
 				t.Errorf("revision %d after %s", s.State.Revision(), got)
 			}
 			s.as(t, "", 200, "POST "+row.call+"&allow_anonymous", row.backup)
-			s.as(t, "", 200, "GET /v1/kv/k1000", "")
+			if _, written := s.State.Get("k1000"); !written {
+				t.Error("with allow_anonymous, the keys were not written")
+			}
 
 			newTokenStore(t, true).as(t, "root", 200, "POST "+row.call, row.backup)
 			newTokenStore(t, false, adminToken).as(t, "admin", 200, "POST "+row.call, row.backup)
 		})
 	}
 
-	s := newTokenStore(t, false)
-	s.as(t, "", 200, "POST /v1/kv?restore", full)
+	// The procedure for a cluster without a secret.
+	s := newTokenStore(t, false, kv.Token{Name: "restorer", Rights: kv.AllRights})
+	s.as(t, "restorer", 200, "POST /v1/kv?restore&tokens", full)
 	s.as(t, "", 401, "GET /v1/kv/k1000", "")
+	s.as(t, "admin", 200, "GET /v1/kv/k1000", "")
 }
 
 // A cluster whose anonymous token can read all keys is treated as having no authentication, as a source or as a target.
@@ -131,15 +136,16 @@ func TestWriteDuringFirstToken(t *testing.T) {
 	}
 }
 
-// With --insecure, a backup of protected keys is accepted only if the cluster then requires tokens.
+// With --insecure, a backup of protected keys is accepted only if the cluster already requires tokens.
 func TestRestoreIntoOpenCluster(t *testing.T) {
 	source := newTokenStore(t, false, adminToken)
 	source.as(t, "admin", 201, "PUT /v1/kv/k", "v")
 	backup := source.as(t, "admin", 200, "GET /v1/kv?tokens", "")
 
 	s := newOpenStore(t)
-	s.as(t, "root", 400, "POST /v1/kv?restore&tokens=false", backup)
-	s.as(t, "root", 200, "POST /v1/kv?restore", backup)
+	s.as(t, "root", 400, "POST /v1/kv?restore", backup)
+	s.as(t, "root", 201, "POST /v1/tokens", `{"name":"anonymous"}`)
+	s.as(t, "root", 200, "POST /v1/kv?restore&tokens", backup)
 	if a := ask(t, s, "GET", "/v1/kv/k", ""); a.Status != 401 {
 		t.Errorf("after the restore, a read without a token returned %d, want 401", a.Status)
 	}

@@ -106,8 +106,7 @@ func (im *importer) tokenCommand() kv.Command {
 // portAcceptsTokens reports whether the backup's tokens may be created through the port that received the request.
 func (im *importer) portAcceptsTokens() bool { return !im.c.onEtcdPort || hasOnlyUsers(im.saved) }
 
-// restoreTokens creates the tokens. The keys have already been restored, so a refusal is reported in the result. It is
-// an error only if it leaves protected keys without authentication.
+// restoreTokens creates the tokens. The keys have already been restored, so a refusal is reported in the result.
 func (im *importer) restoreTokens() error {
 	done := &im.tokens
 	if len(im.saved) == 0 {
@@ -133,12 +132,6 @@ func (im *importer) restoreTokens() error {
 		return im.stopped(im.lines.LineNumber(), err)
 	}
 	im.done.Tokens = done
-
-	if im.protected && done.Skipped != "" { // another client may have added a user since acceptProtected
-		if err := im.c.checkProtection(nil); err != nil {
-			return im.stopped(im.lines.LineNumber(), err)
-		}
-	}
 	return nil
 }
 

@@ -24,7 +24,7 @@ func (u *undoCall) fromBody() undo.Source {
 
 		options := backupfile.Options{Limits: u.bodyLimits(), Backup: true, Reserve: c.resizeBody}
 		lines := backupfile.NewReader(&bodyReader{c: c}, options)
-		checkProtection := sync.OnceValue(func() error { return c.checkProtection(nil) })
+		checkProtection := sync.OnceValue(c.checkProtection)
 		err := lines.Each(func(l backupfile.Line) error {
 			if l.Protected {
 				if err := checkProtection(); err != nil {
