@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 
@@ -25,6 +26,8 @@ type Credentials struct {
 	// CertAuth is the name of the token for client certificates without a pontoon:// URI, or CommonName. If it is
 	// empty, such certificates grant nothing.
 	CertAuth string
+	// LoginTTL is how long a login with a password is valid. Zero means no limit.
+	LoginTTL time.Duration
 
 	MinTLS       uint16   // lowest TLS version for clients; zero selects the default
 	MaxTLS       uint16   // highest TLS version for clients; zero means no limit

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	"golang.org/x/crypto/bcrypt"
@@ -62,8 +63,8 @@ func (s etcdSettings) cipherSuites(c *Config) (err error) {
 	return nil
 }
 
-// accessOptions checks the settings for passwords, logins and cross-origin requests. They change nothing in Pontoon, so
-// only values that ask for what it always does are accepted.
+// accessOptions checks the settings for passwords, logins and cross-origin requests. Most of them change nothing in
+// Pontoon, so only values that ask for what it always does are accepted.
 func (s etcdSettings) accessOptions(c *Config) error {
 	// A higher cost would not slow down an attacker, who can brute-force the Argon2id hash of the same password.
 	_, costErr := s.number("bcrypt-cost", uint64(bcrypt.DefaultCost))
@@ -73,22 +74,33 @@ func (s etcdSettings) accessOptions(c *Config) error {
 	return errors.Join(costErr, s.authToken(c))
 }
 
-// authToken checks --auth-token. Operators choose JWTs to make a login valid on all members and across restarts.
-// Pontoon's tokens have both properties, and clients do not look inside a token.
+// defaultLoginTTL is etcd's default for the option ttl of --auth-token=jwt.
+const defaultLoginTTL = 5 * time.Minute
+
+// authToken translates --auth-token. Operators choose JWTs to make a login valid on all members and across restarts,
+// and to let it expire. Pontoon's tokens have these properties, and clients do not look inside a token.
 func (s etcdSettings) authToken(c *Config) error {
-	kind, options, _ := strings.Cut(s.value("auth-token"), ",")
-	isPrivateKey := func(option string) bool { return strings.HasPrefix(option, "priv-key=") && option != "priv-key=" }
+	kind, list, _ := strings.Cut(s.value("auth-token"), ",")
+	options := map[string]string{}
+	for _, option := range splitList(list) {
+		name, value, _ := strings.Cut(option, "=")
+		options[name] = value
+	}
 	switch {
 	case kind == "simple":
 		return nil
 	case kind != "jwt":
 		return fmt.Errorf("--auth-token must start with simple or jwt, not %q", kind)
-	case !slices.ContainsFunc(splitList(options), isPrivateKey):
+	case options["priv-key"] == "":
 		return errors.New("cannot honor --auth-token=jwt without priv-key, because tokens that another service issues " +
 			"are not accepted; remove it, and let the clients use passwords or certificates")
 	}
-	c.Warnings = append(c.Warnings, "--auth-token: logins return tokens that all members accept, but that are not JWTs "+
-		"and do not expire; to end a user's logins, change the password")
+
+	ttl, err := time.ParseDuration(cmp.Or(options["ttl"], "0"))
+	if err != nil || ttl < 0 {
+		return fmt.Errorf("the ttl in --auth-token must be a duration such as 10m, not %q", options["ttl"])
+	}
+	c.LoginTTL = cmp.Or(ttl, defaultLoginTTL)
 	return nil
 }
 

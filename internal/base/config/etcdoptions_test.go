@@ -3,9 +3,9 @@ package config
 import (
 	"crypto/tls"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // Installers set these automatically, so none may keep the member from starting.
@@ -46,14 +46,28 @@ func TestEtcdValuesThatCannotBeHonored(t *testing.T) {
 		"--bcrypt-cost=11":                                   "--bcrypt-cost=11; lower it to 10",
 		"--auth-token=jwt,pub-key=a,sign-method=RS256":       "without priv-key",
 		"--auth-token=jwt,priv-key=":                         "without priv-key",
+		"--auth-token=jwt,priv-key=k,ttl=10":                 "such as 10m",
 		"--auth-token=other":                                 "simple or jwt",
-		"--auth-token-ttl=60":                                "change the password",
+		"--auth-token-ttl=60":                                "--auth-token=jwt with ttl",
 		"--tls-max-version=TLS1.2 --peer-cert-file=c":        "peers always use TLS 1.3",
 		"--tls-max-version=TLS1.2 --tls-min-version=TLS1.3":  "must not be lower",
 		"--enable-log-rotation --log-rotation-config-json={": "--log-rotation-config-json",
 	} {
 		_, err := parseAsEtcd(args)
 		wantUsageError(t, args, err, want)
+	}
+}
+
+func TestLoginTTL(t *testing.T) {
+	for value, want := range map[string]time.Duration{
+		"simple":                0,
+		"jwt,priv-key=k":        5 * time.Minute,
+		"jwt,ttl=4s,priv-key=k": 4 * time.Second,
+	} {
+		c, err := parseAsEtcd("--auth-token=" + value)
+		if err != nil || c.LoginTTL != want {
+			t.Errorf("--auth-token=%s gives the TTL %v and error %v, want %v", value, c.LoginTTL, err, want)
+		}
 	}
 }
 
@@ -67,9 +81,6 @@ func TestEtcdOptions(t *testing.T) {
 	got := fmt.Sprintln(c.EtcdLimits, c.MaxValueBytes, c.MaxTLS == tls.VersionTLS12, c.LogOutputs, *c.LogRotation)
 	if want := "{10485760 1024 7} 10485760 true [stderr stdout /a b] {5 0 0 false true}\n"; got != want {
 		t.Errorf("got %swant %s", got, want)
-	}
-	if !slices.ContainsFunc(c.Warnings, func(w string) bool { return strings.Contains(w, "do not expire") }) {
-		t.Errorf("no warning about the tokens: %q", c.Warnings)
 	}
 
 	c.ApplyMemoryLimit(256 << 20)

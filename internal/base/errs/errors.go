@@ -30,7 +30,7 @@ var (
 	LeaseExists = notApplied(api.CodeBadRequest, "Lease exists", "a lease with this ID already exists",
 		"choose another ID, or let the cluster assign one")
 	LeaseNotFound = notApplied(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
-		"it has expired, was deleted, never existed, or belongs to another token; create a new one with POST /v1/leases")
+		"it has expired, was deleted or never existed; create a new one with POST /v1/leases")
 	ReadsTooMuch = notApplied(api.CodeTooLarge, "Transaction reads too much",
 		"the transaction reads more than 10,000 keys or 4 MiB (256 KiB with an Idempotency-Key)",
 		"set lower limits for its gets, or read the keys in pages outside the transaction")

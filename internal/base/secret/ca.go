@@ -118,18 +118,39 @@ func (ca *CA) IssueClient(token *url.URL, now, until time.Time) ([]byte, error) 
 	return ca.issue(token, nil, now, until, x509.ExtKeyUsageClientAuth)
 }
 
+// serialRandomBytes is the length of the random part of a serial number.
+const serialRandomBytes = 12
+
+// serialNumber returns a serial number that consists of the time in Unix milliseconds, and of random bytes.
+func serialNumber(now time.Time) *big.Int {
+	random := make([]byte, serialRandomBytes)
+	rand.Read(random) // never fails (crypto/rand)
+	return new(big.Int).SetBytes(append(big.NewInt(now.UnixMilli()).Bytes(), random...))
+}
+
+// IssuedAt returns when a certificate was issued. X.509 has no field for this time, so for a certificate that does not
+// have it in its serial number, IssuedAt returns the start of the validity, which may be earlier.
+func IssuedAt(cert *x509.Certificate) time.Time {
+	issued := time.UnixMilli(new(big.Int).Rsh(cert.SerialNumber, 8*serialRandomBytes).Int64())
+	if issued.Add(-clockSkew).Unix() != cert.NotBefore.Unix() {
+		return cert.NotBefore
+	}
+	return issued
+}
+
 func (ca *CA) issue(uri *url.URL, hosts []string, now, until time.Time, usages ...x509.ExtKeyUsage) ([]byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{ // CreateCertificate chooses a random serial number
-		Subject:     pkix.Name{CommonName: uri.String()},
-		URIs:        []*url.URL{uri},
-		NotBefore:   now.Add(-clockSkew),
-		NotAfter:    until,
-		KeyUsage:    x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: usages,
+	template := &x509.Certificate{
+		SerialNumber: serialNumber(now),
+		Subject:      pkix.Name{CommonName: uri.String()},
+		URIs:         []*url.URL{uri},
+		NotBefore:    now.Add(-clockSkew),
+		NotAfter:     until,
+		KeyUsage:     x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:  usages,
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {

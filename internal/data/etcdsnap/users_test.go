@@ -87,3 +87,32 @@ func TestAuthenticationIsRecorded(t *testing.T) {
 		})
 	}
 }
+
+// A member that always authenticates keeps the passwords only if the snapshot's cluster checked them.
+func TestUncheckedPasswordsAreDropped(t *testing.T) {
+	for _, row := range []struct{ checked, secret, kept bool }{
+		{false, true, false},
+		{false, false, true},
+		{true, true, true},
+	} {
+		source := kv.NewClusterState()
+		addUser := kv.AuthChange{Op: kv.AddUser, User: "app", Salt: "salt", Bcrypt: "hash"}
+		source.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpAuth, Auth: &addUser}}}, nil)
+		file, err := New(source, row.checked, func() error { return nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		var content bytes.Buffer
+		if err := file.Write(&content); err != nil {
+			t.Fatal(err)
+		}
+
+		s, err := Read(save(t, content.Bytes()), Limits{Secret: row.secret, NoSecret: !row.secret})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if app, exists := s.Token("app"); !exists || (app.Bcrypt != "") != row.kept || s.NeedsToken() != row.checked {
+			t.Errorf("%+v: the user is %+v, and tokens are required: %t", row, app, s.NeedsToken())
+		}
+	}
+}

@@ -124,7 +124,7 @@ func (b *Batch) code(c *codec.Coder) {
 }
 
 func (cmd *Command) code(c *codec.Coder) {
-	codec.Number(c, &cmd.Op)
+	cmd.codeOp(c)
 	if !cmd.Op.known() {
 		c.Fail(fmt.Errorf("op %d: %w", cmd.Op, codec.ErrUnknownVersion))
 		return

@@ -181,6 +181,15 @@ func (s *State) mayControlLease(sender Token, c *Command) bool {
 	return s.mayUseLease(&sender.Rights, c.By, c.Lease) && s.mayEndLease(&sender.Rights, c.Lease)
 }
 
+// mayRenew is like mayControlLease. In addition, as in etcd, a user may renew any lease whose keys it may write, but
+// without changing the TTL.
+func (s *State) mayRenew(sender Token, c *Command) bool {
+	if c.Revised && sender.User && c.TTL == 0 {
+		return s.mayEndLease(&sender.Rights, c.Lease)
+	}
+	return s.mayControlLease(sender, c)
+}
+
 func (s *State) mayCreateToken(sender Token, c *Command) bool {
 	return mayGiveRights(&sender, c.Token.Name, &c.Token.Rights)
 }
@@ -252,37 +261,6 @@ func (s *State) sender(c *Command) (Token, bool) {
 	return t, ok && t.Principal == c.By && c.Credentials.matches(&t)
 }
 
-// HideLeases returns a copy of the command in which each lease that the sender may not use is replaced by the argument
-// missing, which is the ID of a lease that does not exist. The command's result therefore does not reveal which leases
-// exist.
-func (s *State) HideLeases(c *Command, missing int64) *Command {
-	t, _ := s.sender(c)
-	hidden := *c
-	if !s.mayUseLease(&t.Rights, c.By, c.Lease) && c.Op != OpGrant { // the ID of a new lease must be free
-		hidden.Lease = missing
-	}
-	if c.Txn != nil {
-		hidden.Txn = s.hideTxnLeases(&t.Rights, c.By, c.Txn, missing)
-	}
-	return &hidden
-}
-
-func (s *State) hideTxnLeases(r *Rights, by string, t *Txn, missing int64) *Txn {
-	hidden := *t
-	for _, branch := range []*[]TxnOp{&hidden.Then, &hidden.Else} {
-		*branch = slices.Clone(*branch)
-		for i := range *branch {
-			o := &(*branch)[i]
-			if o.Op == OpTxn {
-				o.Txn = s.hideTxnLeases(r, by, o.Txn, missing)
-			} else if !s.mayUseLease(r, by, o.Lease) {
-				o.Lease = missing
-			}
-		}
-	}
-	return &hidden
-}
-
 // allowedTxn checks both branches, not only the one that will be executed: otherwise the result
 // would reveal values that the comparisons have read.
 func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
@@ -312,6 +290,22 @@ func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
 	default: // OpGet, because the command is valid
 		return r.Allows(o.Span, false)
 	}
+}
+
+// UsesLease reports whether the command renews or revokes a lease, or attaches a key to one.
+func (c *Command) UsesLease() bool {
+	switch c.Op {
+	case OpKeepAlive, OpRevoke:
+		return true
+	case OpTxn:
+		return c.Txn.usesLease()
+	}
+	return c.Op == OpPut && c.Lease != 0
+}
+
+func (t *Txn) usesLease() bool {
+	uses := func(o TxnOp) bool { return o.Lease != 0 || (o.Op == OpTxn && o.Txn.usesLease()) }
+	return slices.ContainsFunc(t.Then, uses) || slices.ContainsFunc(t.Else, uses)
 }
 
 // mayUseLease reports whether the client may attach keys to a lease, renew it or revoke it. Because a lease

@@ -76,6 +76,7 @@ func (s *State) codeTotals(c *codec.Coder, retention *history.Retention) {
 	c.Bool(&retention.Shortened)
 	c.Bool(&retention.ShortenedForDisk)
 	codec.Number(c, &s.tokens.revision)
+	s.tokens.revoked.code(c)
 }
 
 // digest is a hash in a part of its own.

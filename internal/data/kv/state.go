@@ -473,6 +473,7 @@ func (s *State) hashWith(past history.Digest) uint64 {
 	if s.tokens.required {
 		h = codec.Fold(h, 1)
 	}
+	h = s.tokens.revoked.foldInto(h)
 	for i := range s.windows {
 		h = codec.Fold(h, hashOf(&s.windows[i]))
 	}

@@ -26,40 +26,6 @@ func by(s *State, name string, c Command) Command {
 
 func txn(t Txn) Command { return Command{Op: OpTxn, Txn: &t} }
 
-// For a token, the leases of other clients do not exist: each command has the same result as with one that was never
-// created.
-func TestLeasesOfOthersAreHidden(t *testing.T) {
-	const theirs, free, own = 1, 99, 2
-	s := NewState()
-	apply(t, s, createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}}), grant(time.Hour, 0))
-	apply(t, s, by(s, "app", grant(time.Hour, 0)))
-	for name, with := range map[string]func(lease int64) Command{
-		"put":    func(l int64) Command { return putLease("a/1", l) },
-		"renew":  func(l int64) Command { return Command{Op: OpKeepAlive, Lease: l} },
-		"revoke": func(l int64) Command { return Command{Op: OpRevoke, Lease: l} },
-		"put with a precondition that fails": func(l int64) Command {
-			return Command{Op: OpPut, Key: "a/1", Lease: l, If: Precondition{Kind: CheckExists}}
-		},
-		"transaction":  func(l int64) Command { return then(TxnOp{Op: OpPut, Key: "a/1", Lease: l}) },
-		"other branch": func(l int64) Command { return txn(Txn{Else: []TxnOp{{Op: OpPut, Key: "a/1", Lease: l}}}) },
-		"nested transaction": func(l int64) Command {
-			return then(TxnOp{Op: OpTxn, Txn: &Txn{Then: []TxnOp{{Op: OpPut, Key: "a/1", Lease: l}}}})
-		},
-		"key of others": func(l int64) Command { return putLease("b/1", l) },
-	} {
-		result := func(lease int64) Result {
-			c := by(s, "app", with(lease))
-			return apply(t, s.Clone(), *s.HideLeases(&c, free))[0]
-		}
-		if got, want := result(theirs), result(free); !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, want %+v", name, got, want)
-		}
-		if r := result(own); name == "renew" && r.Refused != NotRefused {
-			t.Errorf("its own lease is hidden: %+v", r)
-		}
-	}
-}
-
 // Every command that changes keys or returns information about them requires the rights for these
 // keys.
 func TestTokenIsBoundToItsPrefix(t *testing.T) {

@@ -25,7 +25,35 @@ func (t *SavedToken) code(c *codec.Coder) {
 	codec.Number(c, &t.PreviousUntil)
 	codec.Number(c, &t.Expires)
 	t.codeUser(c)
-	c.Bool(&t.Disabled)
+	t.codeFlags(c)
+}
+
+// Bits of the last number of a SavedToken. At level 1, that number is a boolean.
+const (
+	savedDisabled = 1 << iota
+	savedRevoked  // Token.Revoked follows
+)
+
+func (t *SavedToken) codeFlags(c *codec.Coder) {
+	flags := 0
+	if t.Disabled {
+		flags |= savedDisabled
+	}
+	if t.Revoked != 0 {
+		flags |= savedRevoked
+	}
+	codec.Number(c, &flags)
+	if flags&savedRevoked != 0 {
+		codec.Number(c, &t.Revoked)
+	}
+	if !c.Decoding() {
+		return
+	}
+
+	t.Disabled = flags&savedDisabled != 0
+	if flags&^(savedDisabled|savedRevoked) != 0 || (flags&savedRevoked != 0 && t.Revoked <= 0) {
+		c.Corrupt("invalid flags")
+	}
 }
 
 // DecodeToken decodes and validates a token from SaveTokens.
@@ -55,6 +83,7 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 			Disabled: !s.tokens.required,
 		}
 		saved.PreviousUntil = now + s.timeLeft(t.PreviousUntil)
+		saved.Revoked, _ = s.tokens.revoked.byName.Get(t.Name)
 
 		var out codec.Coder
 		saved.code(&out)
@@ -69,8 +98,8 @@ func (s *State) restoreTokens(c *Command, index uint64) Result {
 		return s.refuse(why)
 	}
 
-	if s.RestoreEnablesAuth(c) {
-		s.tokens.required = true
+	if requiredTokens(c.Saved) && slices.ContainsFunc(c.Saved, s.isMissing) {
+		s.requireTokens(c)
 	}
 	widened := s.widenedRoles(c.Saved)
 	for _, saved := range c.Saved {
@@ -110,11 +139,6 @@ func (s *State) hasSpaceFor(saved []SavedToken) bool {
 		}
 	}
 	return count <= MaxTokens && bytes <= MaxTokenBytes
-}
-
-// RestoreEnablesAuth reports whether an OpRestoreTokens would make this state require tokens.
-func (s *State) RestoreEnablesAuth(c *Command) bool {
-	return s.checkRestore(c) == NotRefused && requiredTokens(c.Saved) && slices.ContainsFunc(c.Saved, s.isMissing)
 }
 
 // requiredTokens reports whether the state of a backup required tokens.
@@ -162,5 +186,9 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 	if t.User {
 		s.tokens.revision++
 	}
+	t.Revoked = 0
 	s.tokens.set(t)
+	if c.Revised && (saved.Revoked != 0 || t.TTL != 0) {
+		s.tokens.revoke(t.Name, saved.Revoked)
+	}
 }

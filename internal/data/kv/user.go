@@ -162,7 +162,7 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	var why Refusal
 	switch a := c.Auth; a.Op {
 	case AuthEnable:
-		why = s.enableAuth()
+		why = s.checkEnableAuth()
 	case AuthDisable:
 		s.tokens.required = false
 	case AddUser:
@@ -182,12 +182,41 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 
 	s.tokens.revision++
 	if c.Auth.Require {
+		s.requireTokens(c)
+	} else if c.Auth.Op == AuthEnable { // all passwords become valid, as in etcd
 		s.tokens.required = true
 	}
 	return Result{Revision: s.revision}
 }
 
-func (s *State) enableAuth() Refusal {
+// HasUncheckedPassword reports whether a user's password comes from etcd, and has not been used since. While the state
+// does not require tokens, that etcd had authentication disabled: it accepted no password, so this one may be weak or
+// long forgotten.
+func (t *Token) HasUncheckedPassword() bool { return t.Salt != "" && t.Hash == [32]byte{} }
+
+// DropPassword leaves a user without a password.
+func (t *Token) DropPassword() {
+	t.Salt = ""
+	t.Hash = [32]byte{}
+	t.Bcrypt = ""
+}
+
+// requireTokens makes the state require tokens as a side effect of a command. Nobody has asked to accept etcd's
+// passwords, so the unchecked ones are dropped.
+func (s *State) requireTokens(c *Command) {
+	if c.Revised && !s.tokens.required {
+		for _, t := range s.tokens.byName.Values() {
+			if t.HasUncheckedPassword() {
+				t.DropPassword()
+				s.tokens.replace(t) // always fits, because the size stays the same
+			}
+		}
+	}
+	s.tokens.required = true
+}
+
+// checkEnableAuth returns the reason to refuse an AuthEnable, or NotRefused.
+func (s *State) checkEnableAuth() Refusal {
 	if s.tokens.required {
 		return NotRefused
 	}
@@ -199,7 +228,6 @@ func (s *State) enableAuth() Refusal {
 	if !root.IsAdmin() {
 		return RefusedCondition
 	}
-	s.tokens.required = true
 	return NotRefused
 }
 
@@ -231,7 +259,7 @@ func (s *State) changeUser(c *Command) Refusal {
 		return RefusedNoUser
 	}
 	if change.Op == DeleteUser {
-		s.tokens.drop(change.User)
+		s.tokens.remove(change.User, c)
 		return NotRefused
 	}
 	if user.hasLimits() {

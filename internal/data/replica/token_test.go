@@ -30,19 +30,17 @@ func newTokenReplica(t *testing.T) (r *Replica, principal string) {
 	return r, app.Principal
 }
 
-// A token can write only its own keys, and cannot find out which leases other clients have.
-func TestAuthorize(t *testing.T) {
+// A token can propose changes only to its own keys and leases.
+func TestAllows(t *testing.T) {
 	r, app := newTokenReplica(t)
-	if _, ok := r.authorize(&kv.Command{Op: kv.OpPut, Key: "b/2", By: app}); ok {
+	if r.allows(&kv.Command{Op: kv.OpPut, Key: "b/2", By: app}) {
 		t.Error("the token may write a key outside its prefix")
 	}
-	own := &kv.Command{Op: kv.OpPut, Key: "a/1", By: app}
-	if c, ok := r.authorize(own); !ok || c != own {
-		t.Errorf("a put of its own key became %+v, %v", c, ok)
+	if !r.allows(&kv.Command{Op: kv.OpPut, Key: "a/1", By: app}) {
+		t.Error("the token may not write its own key")
 	}
-	c, ok := r.authorize(&kv.Command{Op: kv.OpRevoke, Lease: 7, By: app})
-	if _, exists := r.State.Lease(c.Lease); !ok || exists {
-		t.Errorf("revoking another client's lease became %+v, %v; want a lease that does not exist", c, ok)
+	if r.allows(&kv.Command{Op: kv.OpRevoke, Lease: 7, By: app}) {
+		t.Error("the token may revoke another client's lease")
 	}
 }
 
@@ -59,7 +57,7 @@ func TestReaderCannotPropose(t *testing.T) {
 		{Op: kv.OpTxn, Txn: &kv.Txn{}},
 	} {
 		c.By = reader.Principal
-		if _, ok := r.authorize(&c); ok {
+		if r.allows(&c) {
 			t.Errorf("the reader may propose %+v", c)
 		}
 	}

@@ -220,8 +220,8 @@ func TestReadLease(t *testing.T) {
 	}{
 		{"own lease", reader, true, []string{"a", "b"}, []string{"a"}, nil},
 		{"readable keys", reader, false, []string{"a"}, []string{"a"}, nil},
-		{"unreadable key", reader, false, []string{"a", "b"}, nil, errs.LeaseNotFound},
-		{"no keys", reader, false, nil, nil, errs.LeaseNotFound},
+		{"unreadable key", reader, false, []string{"a", "b"}, nil, errs.Forbidden},
+		{"no keys", reader, false, nil, nil, errs.Forbidden},
 		{"reader of all keys", kv.Grant{}, false, nil, nil, nil},
 		{"writer of all keys", kv.Grant{Write: true, WriteOnly: true}, false, []string{"a"}, nil, nil},
 	} {
@@ -233,15 +233,6 @@ func TestReadLease(t *testing.T) {
 		}
 		if got, err := c.ReadLease(lease, row.keys); !slices.Equal(got, row.want) || !errors.Is(err, row.err) {
 			t.Errorf("%s: ReadLease returned %q and %v, want %q and %v", row.name, got, err, row.want, row.err)
-		}
-	}
-}
-
-// A client without a token is asked for one instead of being told that a lease is gone, unless it sees all leases.
-func TestLeaseNotFoundWithoutToken(t *testing.T) {
-	for token, want := range map[*kv.Token]error{everyone: errs.LeaseNotFound, {Name: Anonymous}: errs.Unauthenticated} {
-		if err := (&Caller{Token: token}).LeaseNotFound(); !errors.Is(err, want) {
-			t.Errorf("with the rights %+v, LeaseNotFound returned %v, want %v", token.Rights, err, want)
 		}
 	}
 }

@@ -24,7 +24,8 @@ import (
 )
 
 // The secret of a user's token is derived from its password with Argon2id (RFC 9106). A login repeats the derivation,
-// and returns an ordinary token. There are no sessions: every member accepts the token until the password is changed.
+// and returns an ordinary token. There are no sessions: every member accepts the token until the password is changed,
+// or until the time in the token (see expiry.go).
 //
 // A derivation is deliberately slow, and anyone can request one. Derivations therefore use at most half of the CPUs,
 // and client addresses take turns, so that one address cannot delay all others. The only penalty for a wrong password
@@ -252,7 +253,8 @@ func (c *Caller) Login(ctx context.Context, user, password string, o LoginOption
 func (c *Caller) checkPassword(ctx context.Context, name, password string, convert func(*kv.AuthChange) error) (string, error) {
 	password = password[:min(len(password), maxPassword)] // older versions of etcd accepted longer ones, but ignored the rest
 	user, _ := c.Access.Tokens.Token(name)
-	if user.Salt == "" {
+	neverAccepted := user.HasUncheckedPassword() && !c.Access.Tokens.NeedsToken()
+	if user.Salt == "" || neverAccepted {
 		return "", ErrWrongPassword
 	}
 
@@ -274,7 +276,7 @@ func (c *Caller) checkPassword(ctx context.Context, name, password string, conve
 	case !user.HasSecret(login.hash): // only etcd's hash matches
 		err = convert(&kv.AuthChange{Op: kv.ConvertPassword, User: name, Salt: user.Salt, Hash: login.hash, Bcrypt: user.Bcrypt})
 	}
-	return login.token, err
+	return c.Access.limitLogin(login.token), err
 }
 
 // verify reports whether a password is correct, and returns its token. It is slow, so it must run in Caller.compute.

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 )
@@ -33,6 +34,7 @@ type stateTokens struct{ *kv.State }
 
 func (stateTokens) CatchUp(context.Context) error     { return nil }
 func (stateTokens) AwaitReplay(context.Context) error { return nil }
+func (stateTokens) Level() int                        { return membership.Level }
 func (stateTokens) Replaying() bool                   { return false }
 
 func (stateTokens) TokensVersion() replica.TokensVersion { return replica.TokensVersion{} }

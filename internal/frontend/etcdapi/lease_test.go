@@ -166,7 +166,7 @@ func (n *keyReadCounter) Leases(
 	return page, more, err
 }
 
-// The keys of a lease are read only if the client asks for them, or if its right to see the lease depends on them.
+// The keys of a lease are read only if the client asks for them. The TTL needs no rights.
 func TestTimeToLiveReadsKeysOnlyIfNeeded(t *testing.T) {
 	n := &keyReadCounter{testNode: newTestNode()}
 	n.startAs(t, n)
@@ -179,7 +179,6 @@ func TestTimeToLiveReadsKeysOnlyIfNeeded(t *testing.T) {
 		}
 		return n.token(t, name, rights)
 	}
-	most := strings.Fields("0 1 2 3 4 5 6 7 8")
 	admin := n.token(t, "admin", kv.AllRights)
 	for _, tt := range []struct {
 		token     string
@@ -190,8 +189,7 @@ func TestTimeToLiveReadsKeysOnlyIfNeeded(t *testing.T) {
 		{admin, false, 10, 0},
 		{admin, true, 10, 1},
 		{reader("everything", ""), false, 10, 0},
-		{reader("attached", append(most, "9")...), false, 10, 1},
-		{reader("most", most...), false, 0, 1},
+		{reader("other keys", "x"), false, 10, 0},
 	} {
 		n.reads = 0
 		ctx := directCall(t)

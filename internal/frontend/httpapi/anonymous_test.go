@@ -193,3 +193,27 @@ func TestRestoreKeepsClusterClosed(t *testing.T) {
 		})
 	}
 }
+
+// A restore into a cluster that checks passwords keeps only those that the backup's cluster has checked too.
+func TestRestoreDropsUncheckedPasswords(t *testing.T) {
+	for _, row := range []struct{ sourceChecks, targetChecks, wantPassword bool }{
+		{false, true, false},
+		{false, false, true},
+		{true, true, true},
+	} {
+		source := newTokenStore(t, true)
+		source.changeAuth(kv.AuthChange{Op: kv.AddUser, User: "u", Salt: "salt", Bcrypt: "hash", Require: row.sourceChecks})
+		backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
+
+		s := newTokenStore(t, false)
+		if row.targetChecks {
+			s = newTokenStore(t, false, adminToken)
+		}
+		result := s.as(t, "admin", 200, "POST /v1/kv?restore&tokens", backup)
+		user, exists := s.Token("u")
+		isReported := strings.Contains(result, `"no_password":["u"]`)
+		if !exists || (user.Bcrypt != "") != row.wantPassword || isReported == row.wantPassword {
+			t.Errorf("%+v: the restore returned %s and created %+v", row, result, user)
+		}
+	}
+}

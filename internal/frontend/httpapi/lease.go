@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"net/http"
 	"strconv"
@@ -56,9 +55,6 @@ func (c *Call) getLease() error {
 		info, err = c.lease(ctx, id, c.read)
 		return err
 	})
-	if errors.Is(err, errs.LeaseNotFound) {
-		return c.req.LeaseNotFound()
-	}
 	if err != nil {
 		return err
 	}

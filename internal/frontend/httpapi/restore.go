@@ -59,9 +59,19 @@ func (im *importer) addToken(e *backupfile.Line) error {
 		im.tokens.Omitted = append(im.tokens.Omitted, api.OmittedToken{Name: t.Name, Reason: reason})
 		return nil
 	}
+	if t.Disabled && t.Salt != "" && im.checksPasswords() { // the backup's cluster did not, so it may be weak or forgotten
+		t.DropPassword()
+		im.tokens.NoPassword = append(im.tokens.NoPassword, t.Name)
+	}
 	im.saved = append(im.saved, t)
 	im.tokens.Names = append(im.tokens.Names, t.Name)
 	return nil
+}
+
+// checksPasswords reports whether users can log in to this cluster.
+func (im *importer) checksPasswords() bool {
+	who := im.c.req.Access
+	return who.Root != nil || who.Tokens.NeedsToken()
 }
 
 // reasonToOmit returns why a token must not be restored, or "". Only a client that may list the tokens learns which
