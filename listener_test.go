@@ -214,10 +214,14 @@ func startEtcdMember(t *testing.T, flags string, environ ...string) *etcdMember 
 	return &etcdMember{portClient: plain, ca: ca, tlsURL: s.self.EtcdURLs[1]}
 }
 
-// as returns a client with a certificate for the name.
-func (m *etcdMember) as(name string) portClient {
+// as returns a client with a certificate for the name, which connects like the Go client.
+func (m *etcdMember) as(name string) portClient { return m.offering(api.DirectProtocol, name) }
+
+// offering returns a client with a certificate for the name, which offers a protocol in the TLS handshake.
+func (m *etcdMember) offering(protocol, name string) portClient {
 	settings := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{m.ca.issue(name)}}
 	settings.RootCAs.AddCert(m.ca.pair.Leaf)
+	settings.NextProtos = []string{protocol}
 	transport := &http.Transport{TLSClientConfig: settings, ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	return portClient{t: m.t, url: m.tlsURL, http: &http.Client{Transport: transport}}
 }
@@ -567,6 +571,25 @@ func TestCommandsWithClientCertificate(t *testing.T) {
 	wantCommand(t, "get app/a"+server, 0, "one")
 }
 
+// A proxy's certificate gives its clients no rights in either API, but they can log in.
+func TestProxyCertificateGivesNoRights(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	proxy := m.offering("http/1.1", "root")
+	proxy.etcd(etcdGet) // authentication is disabled
+	m.enableAuth()
+	if status, line := proxy.send("GET /v1/kv/app/a"); status != http.StatusUnauthorized || proxy.tryEtcd(etcdGet) {
+		t.Errorf("a client of the proxy can read the key; /v1 returned %d %s", status, line)
+	}
+	wantCommand(t, "get app/a"+m.flagsFor("reader"), 0, "one")
+
+	m.as("root").etcd(`auth/user/changepw {"name":"reader","password":"p"}`)
+	_, login := proxy.send(`POST /v3/auth/authenticate {"name":"reader","password":"p"}`)
+	proxy.header = http.Header{"Authorization": {regexp.MustCompile(`ptn_\w+`).FindString(login)}}
+	if !proxy.tryEtcd(etcdGet) || proxy.tryEtcd(etcdPut) {
+		t.Error("after a login, a client of the proxy has other rights than its user")
+	}
+}
+
 func TestCommandsWithPassword(t *testing.T) {
 	m := startEtcdMember(t, "--client-cert-auth")
 	to := " --timeout 1m --endpoints " + m.url
@@ -584,7 +607,9 @@ func TestCommandsWithPassword(t *testing.T) {
 	backup := filepath.Join(t.TempDir(), "backup")
 	wantCommand(t, "backup "+backup+to, 0, "12 tokens")
 	restored := startEtcdMember(t, "--client-cert-auth")
-	wantCommand(t, "restore --yes "+backup+" --endpoints "+restored.url, 0, "tokens restored")
+	wantCommand(t, "restore --yes "+backup+" --endpoints "+restored.url, 1, "enable authentication first")
+	restored.etcd(`auth/user/add {"name":"root","password":"a:b"}`, `auth/user/grant {"user":"root","role":"root"}`, "auth/enable {}")
+	wantCommand(t, "restore --yes --tokens "+backup+" --timeout 1m --endpoints "+restored.url, 0, "tokens restored")
 	if restored.tryEtcd(etcdGet) || !restored.as("reader").tryEtcd(etcdGet) {
 		t.Error("the restored cluster has other rights")
 	}

@@ -9,3 +9,7 @@ const (
 	ReadWithHeader = "Kv-Read-With"
 	ReadOption     = "method=GET"
 )
+
+// DirectProtocol is a name for HTTP/1.1 that the Go client offers in the TLS handshake (ALPN). A proxy does not offer it,
+// and its clients cannot make it do so. At etcd's client URL, a member thus knows that a certificate is the sender's own.
+const DirectProtocol = "pontoon"

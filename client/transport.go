@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"pontoon/api"
 )
 
 // An endpoint can stand for several members: it may be a load balancer, a Kubernetes Service, or a name with several
@@ -31,6 +33,10 @@ const (
 // without pings.
 func newTransports(config *tls.Config) (requests, uploads *http.Transport) {
 	d := &dialer{lookup: net.DefaultResolver.LookupHost, connect: new(net.Dialer).DialContext}
+	if config != nil {
+		config = config.Clone()
+		config.NextProtos = []string{"h2", "http/1.1", api.DirectProtocol}
+	}
 	newTransport := func() *http.Transport {
 		return &http.Transport{
 			DialContext:         d.dial,

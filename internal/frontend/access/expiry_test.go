@@ -108,24 +108,6 @@ func TestCertificateStaysRevoked(t *testing.T) {
 	}
 }
 
-// With etcd's flags, a certificate that may be a proxy's identifies nobody, but tokens still work behind the proxy.
-func TestRelayedCertificate(t *testing.T) {
-	a, _ := withSecret(createApp(kv.Rights{}))
-	relayed := withCertificate("root")
-	relayed.Relayed = true
-	mustAuthorize(t, a, relayed, NoRight)
-
-	a.Root = nil
-	mustAuthorize(t, a, withCertificate("root"), NoRight)
-	if _, err := authorize(a, relayed, NoRight); !errors.Is(err, errs.Unauthenticated) {
-		t.Errorf("Authorize returned %v, want %v", err, errs.Unauthenticated)
-	}
-	relayed.Authorization = withToken(appToken).Authorization
-	if c := mustAuthorize(t, a, relayed, NoRight); c.Token.Name != "app" {
-		t.Errorf("with a token, the client is %s, want app", c.Token.Name)
-	}
-}
-
 // Adding a secret to a cluster does not make a password valid that etcd never checked.
 func TestUncheckedPasswordIsRejected(t *testing.T) {
 	t.Cleanup(cheapPasswords())
