@@ -211,6 +211,7 @@ var (
 		"POST /v1/tokens", "pontoon token create",
 		"?force=true", "--force",
 		"allow_anonymous=true", "--allow-anonymous",
+		"tokens=true", "--tokens",
 		"?timeout=", "--timeout",
 		"with revision=", "with --revision ",
 		`"grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`, "--write "+shell.Quote("")+" --cluster --tokens",

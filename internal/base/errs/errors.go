@@ -135,7 +135,7 @@ var (
 	Unprotected = notApplied(api.CodeBadRequest, "Authentication would be lost",
 		"the source required authentication, but this cluster would serve the keys to everyone",
 		"enable authentication first (--secret-file without --insecure, a first token, or etcdctl auth enable), "+
-			"do not let the token anonymous read all keys, and add --tokens (tokens=true) to a whole restore; "+
+			"do not let the token anonymous read all keys, and add tokens=true to a whole restore; "+
 			"or accept this with allow_anonymous=true")
 	TokenExists = notApplied(api.CodeTokenExists, "Token exists", "a token with this name already exists",
 		"choose another name, or change the existing token (POST /v1/tokens/NAME)")
