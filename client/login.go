@@ -12,7 +12,8 @@ import (
 )
 
 // Login returns the token of a user that was created through etcd's API, for Options.Token. The token
-// is valid until the password changes. It is empty if the cluster does not require authentication.
+// is valid until the password changes or, with --auth-token=jwt, until it expires. It is empty if the
+// cluster does not require authentication.
 //
 // The endpoints must serve etcd's API, and the cluster must have a majority.
 func (c *Client) Login(ctx context.Context, user, password string) (token string, err error) {
