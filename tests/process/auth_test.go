@@ -75,7 +75,13 @@ func TestProcessUsers(t *testing.T) {
 	m.Kill()
 	m = newEtcdMember(t, "new")
 	start(m)
-	harness.Launch(t, m.dir, nil, "restore", file, "--endpoints", "http://"+web).WantExit(0)
+	c = m.dial(t, "", "")
+	harness.Must(t, errors.Join(
+		errorOf(c.UserAdd(ctx, "root", "new")), errorOf(c.UserGrantRole(ctx, "root", "root")), errorOf(c.AuthEnable(ctx)),
+	))
+	root, err = c.Authenticate(ctx, "root", "new")
+	harness.Must(t, err)
+	harness.Launch(t, m.dir, nil, "restore", file, "--tokens", "--endpoints", "http://"+web, "--token", root.Token).WantExit(0)
 	check(m)
 }
 
