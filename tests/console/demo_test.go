@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp/kb"
+
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
@@ -175,6 +177,18 @@ func TestDemoKeep(t *testing.T) {
 	if _, next := d.control("GET", "state", d.secret); next.Count <= st.Count {
 		t.Errorf("the counter was %d, and is %d after a restart", st.Count, next.Count)
 	}
+
+	// The directory stays usable after a member was removed.
+	poll.Until(t, "member 1 to be removed", func() bool {
+		_, _ = d.Try("DELETE", "/v1/members/1", "") // rejected until all members are up
+		return strings.Contains(d.Stdout(), "Member 1 was removed")
+	})
+	d.Stop()
+	d = startDemo(t, "--keep", dir)
+	d.Get("config/checkout", "mine")
+	if !strings.Contains(d.Stdout(), "Two members are running") {
+		t.Errorf("after a removal, the demo printed:\n%s", d.Stdout())
+	}
 }
 
 func TestDemoConsole(t *testing.T) {
@@ -182,7 +196,9 @@ func TestDemoConsole(t *testing.T) {
 	needChromium(t)
 	d := startDemo(t)
 	b := newTab(t, phoneWidth, phoneHeight)
-	b.open(d.address)
+	b.open(d.URL)
+	b.waitForText("#demo", "open the address that pontoon demo printed")
+	b.eval("location.href = " + quote(d.address)) // does not load the page again
 	b.waitForText("#demo", "increases twice a second")
 	b.waitFor("location.hash === '#cluster'") // the secret is no longer there
 	b.waitForText("#verdict", "All three members are up")
@@ -190,8 +206,31 @@ func TestDemoConsole(t *testing.T) {
 	b.waitForText("#demo", "ms, and none was lost")
 	b.waitForText("#election", "is the leader in term")
 	b.checkLegible()
-	b.click("#demo button", "Start member")
+	b.focus("#demo button", "Start member")
+	b.press(kb.Enter)
 	b.waitForText("#verdict", "All three members are up")
+	b.waitFor("document.querySelector('#demo').contains(document.activeElement)")
 	d.Stop()
 	b.waitForText("#demo", "The demo has ended")
+}
+
+// The button stays disabled during its request, so that a second click cannot stop the next leader.
+func TestDemoStopsOneMember(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	d := startDemo(t)
+	b := newTab(t, 1280, 800, slowLink)
+	b.open(d.address)
+	b.hold("/demo/stop")
+	b.click("#demo button", "Stop the leader")
+	b.waitFor("held.length === 1")
+	d.waitForState("a new leader", func(st demoState) bool { return st.Summary != "" })
+	b.waitForUpdates()
+	b.eval("document.querySelector('#demo .main').click()")
+	b.release()
+	b.waitForText("#demo", "none was lost")
+	b.waitForUpdates()
+	if _, st := d.control("GET", "state", d.secret); len(st.Stopped) != 1 {
+		t.Errorf("members %v are stopped, want one", st.Stopped)
+	}
 }

@@ -22,11 +22,15 @@ const keepDownloads = `URL.createObjectURL = blob => { window.download = blob; r
 // preview selects a file for an import. content is an expression for a string or a Blob.
 func (b *tab) preview(content string) {
 	b.t.Helper()
-	b.click("#to-cluster", "")
-	b.click("#changes button", "Import keys")
+	b.previewFile("export.ndjson", content)
+}
+
+func (b *tab) previewFile(name, content string) {
+	b.t.Helper()
+	b.click("#import", "Import")
 	b.waitForText("#ask", "Tokens and keys with leases are skipped")
 	b.waitFor(`(files => {
-		files.items.add(new File([` + content + `], 'export.ndjson'));
+		files.items.add(new File([` + content + `], ` + quote(name) + `));
 		return document.querySelector('#ask input').files = files.files;
 	})(new DataTransfer())`)
 	b.click("#ask button", "Preview")
@@ -48,6 +52,11 @@ func TestConsoleImport(t *testing.T) {
 	b := newTab(t, 1280, 800, keepDownloads)
 	b.open(member.URL)
 	b.openFolder("app/")
+	b.click("#ask button", "Export")
+	b.waitFor("window.download")
+	b.eval("window.download = null")
+	b.click("#export", "Export")
+	b.selectOption("#ask select", "All keys")
 	b.click("#ask button", "Export")
 	b.waitFor("window.download")
 	member.Want(http.StatusOK, http.MethodDelete, "/v1/kv?prefix=app/", "")
@@ -104,4 +113,42 @@ func TestConsoleImportRefusals(t *testing.T) {
 	b.click("#ask button", "Import")
 	b.waitForText("#ask", "Not applied")
 	member.Get("k", "theirs")
+}
+
+// Closing the dialog cancels the check, so its plan cannot replace that of another file.
+func TestConsoleImportCanceled(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	b := newTab(t, 1280, 800, slowLink)
+	b.open(member.URL)
+	b.hold("dry_run")
+	b.previewFile("a.ndjson", exportOf(`{"key":"from-a","value":""}`))
+	b.waitFor("held.length === 1")
+	b.click("#ask button", "Close")
+	b.eval("window.holds = null")
+	b.previewFile("b.ndjson", exportOf(`{"key":"from-b","value":""}`))
+	b.waitForText("#undo-plan", "from-b")
+	b.release()
+	b.waitForUpdates()
+	b.wantNoText("from-a")
+	b.waitForText("#ask-title", "b.ndjson")
+	b.click("#ask button", "Import")
+	b.waitForText("#undone", "Imported 1 key from b.ndjson")
+	b.want("!document.querySelector('#ask').open")
+	member.Want(http.StatusNotFound, http.MethodGet, "/v1/kv/from-a", "")
+}
+
+// A file of another kind is not mistaken for a damaged export.
+func TestConsoleImportOtherFile(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	b := newTab(t, 1280, 800)
+	b.open(member.URL)
+	for _, content := range []string{"{\n  \"color\": \"blue\"\n}\n", `{"color":"blue"}`, "color: blue", "a,b\n1,2\n"} {
+		b.preview(quote(content))
+		b.waitForText("#ask", "not an export")
+		b.waitForText("#ask", "pontoon put")
+		b.wantNoText("truncated")
+		b.click("#ask button", "Close")
+	}
 }

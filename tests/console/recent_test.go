@@ -13,12 +13,15 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// createAdmin creates the first token of a cluster, and returns the member with it.
-func createAdmin(member *harness.Process) *harness.Process {
+// adminToken creates the first token of a cluster, and returns it.
+func adminToken(member *harness.Process) string {
 	const all = `{"name":"admin","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`
 	created := member.Want(http.StatusCreated, "POST", "/v1/tokens", all)
-	return member.As(harness.Submatches(`(ptn_[^"]+)`, created.Body)[0])
+	return harness.Submatches(`(ptn_[^"]+)`, created.Body)[0]
 }
+
+// createAdmin creates the first token of a cluster, and returns the member with it.
+func createAdmin(member *harness.Process) *harness.Process { return member.As(adminToken(member)) }
 
 // useToken returns a script that logs in with a token.
 func useToken(token string) string { return "sessionStorage.setItem('token', " + quote(token) + ")" }

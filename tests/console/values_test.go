@@ -4,6 +4,7 @@ package console
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -100,6 +101,7 @@ func TestConsoleDifferences(t *testing.T) {
 		{`'{"a":1,"b":2}'`, `'{\n  "a": 1\n  "b": 2\n}'`, `"a": 1,|"a": 1`},
 		{`'{"a":"x","b":2}'`, `'{\n  "a": "x,\n  "b": 2\n}'`, `"a": "x",|"a": "x,`},
 		{`'{"a":1}'`, `'one, two'`, `{"a":1}|one, two`},
+		{`'a\n' + 'x\n'.repeat(5e4) + 'b'`, `'c\n' + 'x\n'.repeat(5e4) + 'd'`, "a|c|b|d"},
 		{`'\0abc'`, `'\0abc'`, "Written again with the same value"},
 		{`'abc\0'.repeat(1e3) + 'old'`, `'abc\0'.repeat(1e3) + 'new'`, "old|new"},
 		{`'abc\0'.repeat(1e5)`, `'abc\0'.repeat(2e5)`, "Only the strings in the first 64 KiB are compared"},
@@ -108,5 +110,54 @@ func TestConsoleDifferences(t *testing.T) {
 		if got := b.eval(js); got != row.want {
 			t.Errorf("%s to %s: got %q, want %q", row.before, row.after, got, row.want)
 		}
+	}
+	b.want(`diff(null, {value: '\0'})[0].textContent === 'binary, 1 B'`)
+}
+
+// A long list of differences shows both kinds of lines, and can be expanded. The JSON tab copies the stored text.
+func TestConsoleLongDifferences(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("k", strings.Repeat("old\n", 15))
+	member.Put("k", strings.Repeat("new\n", 15))
+	member.Put("json", `{"a":1}`)
+	b := newTab(t, 1280, 800, "navigator.clipboard.writeText = async text => { window.copied = text; }")
+	b.open(member.URL + "/#keys/k")
+	const counts = "['del', 'ins'].map(tag => document.querySelectorAll('.history li:first-child ' + tag).length).join()"
+	b.waitFor(counts + " === '6,6'")
+	b.click(".history button", "Show 18 more lines")
+	b.waitFor(counts + " === '15,15'")
+
+	b.clickRow("json")
+	b.waitForText("#content", `"a": 1`)
+	b.click("#value button", "Copy")
+	b.waitFor(`window.copied === '{"a":1}'`)
+}
+
+// changedLines finds as few changes as the textbook algorithm for the longest common subsequence.
+func TestConsoleShortestDifferences(t *testing.T) {
+	t.Parallel()
+	b := fakeConsole(t, "small", 1280, 800)
+	b.eval("import('/ui/linediff.js').then(module => window.changedLines = module.changedLines), true")
+	b.waitFor("window.changedLines")
+	got := b.eval(`(() => {
+		const common = (a, b) => {
+			if (!a.length || !b.length) return 0;
+			if (a[0] === b[0]) return 1 + common(a.slice(1), b.slice(1));
+			return Math.max(common(a.slice(1), b), common(a, b.slice(1)));
+		};
+		const texts = Array.from({length: 127}, (_, i) => [...(i + 1).toString(2).slice(1)]); // all with up to 6 lines
+		for (const a of texts) {
+			for (const b of texts) {
+				const changes = changedLines(a, b);
+				const kind = isAdded => changes.filter(change => change.isAdded === isAdded).map(change => change.text);
+				const addsUp = [...a, ...kind(true)].sort().join() === [...b, ...kind(false)].sort().join();
+				if (!addsUp || changes.length !== a.length + b.length - 2 * common(a, b)) return a + ' to ' + b;
+			}
+		}
+		return '';
+	})()`)
+	if got != "" {
+		t.Errorf("wrong changes from %s", got)
 	}
 }

@@ -149,6 +149,7 @@ func TestConsoleDeletesChangedFolder(t *testing.T) {
 	b.open(member.URL)
 	b.openFolder("app/")
 	b.click("#ask button", "Delete")
+	b.waitForText("#ask button", "Delete 1 key")
 	member.Put("app/new", "")
 	b.click("#ask button", "Delete 1 key")
 	b.click("#ask button", "Delete all")

@@ -77,7 +77,7 @@ func TestMajorityStopped(t *testing.T) {
 		t.Errorf("with two of three members: %q", out.String())
 	}
 	s.memberEnded(s.members[1], -1)
-	if !strings.Contains(out.String(), "Member 2 was stopped, too. Writes wait") {
+	if !strings.Contains(out.String(), "Member 2 was stopped. Writes wait") {
 		t.Errorf("with one of three members: %q", out.String())
 	}
 

@@ -13,17 +13,20 @@ import (
 
 // greet shows what to try, as soon as the cluster accepts writes.
 func (s *supervisor) greet() {
-	write := fmt.Sprintf("curl -X PUT -d hello http://%s/my-key", local(s.ports.client(1)))
-	read := fmt.Sprintf("curl http://%s/my-key", local(s.ports.client(2)))
+	first := local(s.ports.client(s.members[0].id))
+	second := local(s.ports.client(s.members[1%len(s.members)].id))
+	write := fmt.Sprintf("curl -X PUT -d hello http://%s/my-key", first)
+	read := fmt.Sprintf("curl http://%s/my-key", second)
 	if _, err := exec.LookPath("curl"); err != nil {
-		write = fmt.Sprintf("%s put my-key hello --endpoints %s", programName(), local(s.ports.client(1)))
-		read = fmt.Sprintf("%s get my-key --endpoints %s", programName(), local(s.ports.client(2)))
+		write = fmt.Sprintf("%s put my-key hello --endpoints %s", programName(), first)
+		read = fmt.Sprintf("%s get my-key --endpoints %s", programName(), second)
 	}
 	end := "stop the members and delete their data"
 	if s.Keep != "" {
 		end = "stop the members; their data stays in " + s.dir
 	}
-	fmt.Fprintf(s.out, `Three members are running, with sample data and a counter that increases twice a second.
+	running := []string{1: "One member is", 2: "Two members are", 3: "Three members are"}[len(s.members)]
+	fmt.Fprintf(s.out, `%s running, with sample data and a counter that increases twice a second.
 
 Console:  %s
 
@@ -34,7 +37,7 @@ Write to one member, read from another, and kill the leader:
   %s
 %s
 Press Ctrl-C to %s.
-`, s.address(s.console.token), write, read, s.killCommand(), s.undoHint(), end)
+`, running, s.address(s.console.token), write, read, s.killCommand(), s.undoHint(), end)
 	if !s.NoBrowser && hasDesktop() {
 		openBrowser(s.address(s.console.newCode()))
 	}

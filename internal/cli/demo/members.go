@@ -3,6 +3,7 @@ package demo
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -87,10 +88,16 @@ type member struct {
 func (s *supervisor) startMembers() error {
 	for _, id := range memberIDs {
 		m := &member{id: id}
+		if s.isRemoved(m) { // in an earlier run with --keep
+			continue
+		}
 		if err := s.start(m); err != nil {
 			return err
 		}
 		s.members = append(s.members, m)
+	}
+	if len(s.members) == 0 {
+		return errors.New("all of the demo's members were removed; use another directory for --keep")
 	}
 	return nil
 }
@@ -144,10 +151,16 @@ func (s *supervisor) logFile(m *member) string {
 	return s.dataDir(m) + ".log"
 }
 
+// isRemoved reports whether a member has recorded that it was removed from the cluster.
+func (s *supervisor) isRemoved(m *member) bool {
+	_, err := os.Stat(filepath.Join(s.dataDir(m), "removed"))
+	return err == nil
+}
+
 // memberEnded handles the end of a member. code is -1 if it was killed.
 func (s *supervisor) memberEnded(m *member, code int) {
 	m.running = false
-	if _, err := os.Stat(filepath.Join(s.dataDir(m), "removed")); err == nil {
+	if s.isRemoved(m) {
 		s.memberRemoved(m)
 		return
 	}
@@ -166,23 +179,19 @@ func (s *supervisor) memberEnded(m *member, code int) {
 	if s.outage.member == 0 || s.outage.pause != 0 { // otherwise, writes are already waiting
 		s.outage = outage{member: m.id, since: time.Now()}
 	}
-	if len(s.members)-len(s.stoppedMembers()) == 1 {
+	if len(s.members)-len(s.stoppedMembers()) == len(s.members)/2 { // one too few for a majority
 		s.outage.majorityLost = true
-		next := "Start them in the console."
+		next := "Start the stopped members in the console."
 		if !m.restart.IsZero() {
 			next = fmt.Sprintf("Killed members start again after %v.", restartDelay)
 		}
-		fmt.Fprintf(s.out, "\nMember %d was stopped, too. Writes wait until two members are running. %s\n", m.id, next)
+		fmt.Fprintf(s.out, "\nMember %d was stopped. Writes wait until a majority is running. %s\n", m.id, next)
 	}
 	wait.Signal(s.wakeCounter)
 }
 
 // memberRemoved handles a member that the user has removed from the cluster. It can never start again.
 func (s *supervisor) memberRemoved(m *member) {
-	if !s.ready {
-		s.fail(fmt.Errorf("member %d was removed, but the demo needs all three; use another directory for --keep", m.id))
-		return
-	}
 	s.members = slices.DeleteFunc(s.members, func(other *member) bool { return other == m })
 	fmt.Fprintf(s.out, "\nMember %d was removed from the cluster, and cannot be started again.\n", m.id)
 }
@@ -219,6 +228,7 @@ func (s *supervisor) restart(m *member) error {
 		fmt.Fprintf(s.out, "\nMember %d could not be started: %v\n", m.id, err)
 		return err
 	}
+	s.failure = nil // it may have been caused by this member's absence
 	fmt.Fprintf(s.out, "\nMember %d is running again.\n", m.id)
 	return nil
 }

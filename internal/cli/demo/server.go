@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
+	"errors"
 	"io"
 	"log"
 	"net"
@@ -95,6 +96,7 @@ type state struct {
 	Problem string   `json:"problem,omitempty"` // why the request failed
 	Count   int64    `json:"count"`             // last acknowledged value of the counter
 	Leader  uint64   `json:"leader"`            // 0 if unknown
+	Members int      `json:"members"`           // three, unless the user has removed some
 	Stopped []uint64 `json:"stopped"`           // members that are not running
 	Outage  uint64   `json:"outage"`            // the member that stopped last, or 0 if none has stopped
 	Summary string   `json:"summary"`           // how long writes paused then; empty while they are still paused
@@ -154,7 +156,10 @@ func (s *supervisor) describe(to *state) {
 	to.Lost = s.lost
 	to.Outage = s.outage.member
 	to.Summary = s.outage.summary()
-	if s.failure != nil {
+	to.Members = len(s.members)
+	if errors.Is(s.failure, context.DeadlineExceeded) {
+		to.Failure = "the members did not respond in time"
+	} else if s.failure != nil {
 		to.Failure = s.failure.Error()
 	}
 	to.Stopped = []uint64{}
@@ -168,6 +173,7 @@ func (s *supervisor) stopLeader() string {
 	for _, m := range s.members {
 		if m.id == s.leader && m.running {
 			m.stopped = true
+			s.leader = 0 // until a write has succeeded again
 			if err := m.process.Kill(); err != nil {
 				return err.Error()
 			}

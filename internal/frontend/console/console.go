@@ -3,7 +3,7 @@
 // and uses the public HTTP API of the member that serves it, or of another one while that member is down.
 //
 // The modules in the ui directory have no import cycles. Start reading at app.js, which has the views and the update
-// loop; lib.js sends the requests.
+// loop; lib.js sends the requests, and dialog.js ties them to dialogs.
 //
 // [Handler] handles GET and HEAD requests for `/` and for paths below `/ui/`.
 package console

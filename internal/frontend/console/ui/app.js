@@ -1,18 +1,31 @@
 // The frame of the page: its views, the keyboard shortcuts, and the loop that updates everything.
 
+import './guards.js';
 import {latestWriteRate, takeSample} from './charts.js';
 import {drawCluster} from './cluster.js';
-import {confirmLeaving} from './editor.js';
+import {confirmLeaving, drawNewKeyButton, newKey} from './editor.js';
 import {updateElection} from './election.js';
 import {updateExpiry} from './facts.js';
+import {openExportDialog} from './folder.js';
 import {drawHeader} from './header.js';
 import {openHelp} from './help.js';
-import {$, currentMember, keyOfPath, setText, sleep} from './lib.js';
+import {importKeys} from './import.js';
+import {$, currentMember, explainError, isSilent, keyOfPath, setText, sleep} from './lib.js';
 import {loadTree, pollWhileBusy} from './loading.js';
+import {isLocked, lock, showLoginForm} from './login.js';
 import {interruptLongRead} from './longread.js';
-import {addresses, loadMemberTable, memberName, members, pollMembers, switchMember} from './members.js';
+import {
+  addresses,
+  loadMemberTable,
+  memberName,
+  members,
+  pollMembers,
+  removedIDs,
+  summarizeCluster,
+  switchMember,
+} from './members.js';
 import {onListClick, onListKeyDown} from './navigation.js';
-import {showFailure, showMessage} from './notice.js';
+import {attempt, showFailure, showMessage} from './notice.js';
 import {updateRecent} from './recent.js';
 import {loadRights} from './rights.js';
 import {search} from './search.js';
@@ -31,47 +44,36 @@ const searchDelayMs = 100;
 
 const isOpen = view => !$(`${view}-view`).hidden;
 
-// ---- Logging in.
-
-const needsToken = () => !$('locked').hidden;
-
-// askForToken replaces the views with the login form. problem is the reason the current token was rejected, if any.
-function askForToken(problem) {
-  $('token-error').textContent = problem ? `This token does not work: ${problem}.` : '';
-  $('locked').hidden = false;
-  $('keys-view').hidden = true;
-  $('cluster-view').hidden = true;
-  document.body.classList.add('locked');
-  $('token').focus();
-  interruptWatch();
-}
-
-function onTokenSubmit(event) {
-  event.preventDefault();
-  sessionStorage.setItem('token', $('token').value.trim());
-  location.reload();
-}
-
 // ---- Views.
 
-// showView shows the view that the URL's fragment names: #keys, #keys/config/mail, #recent or #cluster.
+// showView shows the view that the URL's fragment names: #keys, #keys/config/mail, #recent, #cluster or #login.
 function showView() {
-  if (needsToken()) return;
+  if (isLocked()) return;
   const [view, ...pathSegments] = location.hash.slice(1).split('/');
+  if (view === 'login') {
+    showLoginForm('');
+    return;
+  }
   const isCluster = view === 'cluster';
+  const isSameView = isOpen(isCluster ? 'cluster' : 'keys');
   const key = isCluster ? selection.key : keyOfPath(pathSegments.join('/'));
+  $('locked').hidden = true;
   $('cluster-view').hidden = !isCluster;
   $('keys-view').hidden = isCluster;
   $('to-keys').ariaCurrent = isCluster ? null : 'page';
   $('to-cluster').ariaCurrent = isCluster ? 'page' : null;
-  document.body.classList.toggle('reading', !!key);
-  document.body.classList.toggle('recent', view === 'recent'); // a narrow screen cannot fit the keys next to the list
 
   if (!isCluster) $('to-keys').href = key ? location.hash : '#keys'; // returns to the same key
+  const leavesNewKey = selection.editor?.key === newKey && isSameView && !isCluster;
   if (key !== selection.key) selectKey(key);
+  else if (leavesNewKey) closeEditor();
+  document.body.classList.toggle('reading', !!key || !!selection.editor);
+  document.body.classList.toggle('recent', view === 'recent'); // a narrow screen cannot fit the keys next to the list
+
   if (isCluster) {
     drawCluster();
     loop.wake();
+    if (!isSameView) $('cluster-view').focus(); // so that the keyboard scrolls it
   }
   redrawTree();
   updateRecent();
@@ -101,13 +103,13 @@ const shortcuts = {
 };
 
 function onKeyDown(event) {
-  if (needsToken() || document.querySelector('dialog[open]')) return;
+  if (!$('locked').hidden || document.querySelector('dialog[open]')) return;
   const {key, target} = event;
   const hasControl = event.ctrlKey || event.metaKey;
   const isTyping = /INPUT|TEXTAREA|SELECT/.test(target.tagName) && target.type !== 'radio';
   const mayBeShortcut = !isTyping && !hasControl && !event.altKey;
 
-  if (key === 'Enter' && hasControl && selection.editor) {
+  if (key === 'Enter' && hasControl && selection.editor && isOpen('keys')) {
     event.preventDefault(); // otherwise the key would also confirm a dialog that saving opens
     $('editor').requestSubmit();
   } else if (key === 'Escape') {
@@ -121,8 +123,9 @@ function onKeyDown(event) {
 }
 
 function onEscape(target) {
-  if (selection.editor) closeEditor();
-  else if (target === $('search')) clearSearch();
+  if (!isOpen('keys')) return;
+  if (target === $('search')) clearSearch();
+  else if (selection.editor) closeEditor();
   else $('list').focus();
 }
 
@@ -142,7 +145,7 @@ function focusSearch() {
 
 function clearSearch() {
   $('search').value = '';
-  $('search').blur();
+  $('list').focus();
   scheduleSearch();
 }
 
@@ -163,7 +166,7 @@ const loop = {
 
 // runLoop updates the page while it is visible, until the member asks for a token.
 async function runLoop() {
-  while (!needsToken()) {
+  while (!isLocked()) {
     if (document.hidden) {
       await new Promise(resolve => document.addEventListener('visibilitychange', resolve, {once: true}));
     }
@@ -171,9 +174,7 @@ async function runLoop() {
     await update().catch(onUpdateError);
     // After a failover, the polls still show the previous member as up.
     if (currentMember.url !== url) await update().catch(onUpdateError);
-    drawHeader();
-    drawTimes();
-    if (isOpen('cluster')) drawCluster();
+    draw();
 
     const woken = new Promise(resolve => {
       loop.wake = resolve;
@@ -182,9 +183,19 @@ async function runLoop() {
   }
 }
 
+function draw() {
+  drawHeader();
+  drawTimes();
+  if (isOpen('cluster')) drawCluster();
+}
+
 async function update() {
-  if (!currentMember.status) await loadRights();
-  if (currentMember.unavailableReason) await failOver('is unavailable', '/readyz');
+  if (!currentMember.status) {
+    await loadRights();
+    if (!$('locked').hidden) showView(); // the member has finally been able to check the token
+  }
+  if (removedIDs.has(currentMember.id)) await failOver('was removed', '/v1/status');
+  if (currentMember.unavailableReason) await failOver('was unavailable', '/readyz');
   await pollMembers(isOpen('cluster'));
   updateRecent(); // not awaited, because it may take a long time
   updateElection();
@@ -203,7 +214,8 @@ async function update() {
 async function updateMemberList() {
   const isDue = Date.now() - loop.membersLoadedAtMs > memberListIntervalMs;
   const hasNewMember = members().some(({id}) => !addresses.has(id));
-  if (!isDue && !hasNewMember) return;
+  const mayBeRemoved = summarizeCluster().toleratedFailures < 0; // a removed member reaches no other one
+  if (!isDue && !hasNewMember && !mayBeRemoved) return;
   loop.membersLoadedAtMs = Date.now();
   await loadMemberTable();
 }
@@ -211,11 +223,20 @@ async function updateMemberList() {
 async function onUpdateError(error) {
   const isBug = !error.silent && !error.status;
   if (isBug) reportError(error);
-  if (!currentMember.status) setText($('source'), `Retrying: ${error.message}`);
-  else if (error.silent) await failOver('is not responding', '/v1/status');
+  if (currentMember.status) {
+    if (error.silent)
+      await failOver(removedIDs.has(currentMember.id) ? 'was removed' : 'stopped responding', '/v1/status');
+    return;
+  }
+  setText($('source'), `Retrying: ${error.message}`);
+  // Without a majority, a member cannot tell a wrong token from one that it has not heard of yet.
+  if (error.status >= 500 && sessionStorage.getItem('token')) {
+    showLoginForm(`This token could not be checked, and may be wrong: ${explainError(error)} This page keeps trying.`);
+  }
 }
 
-// failOver switches to a member that responds to a request for probePath. reason is the problem with the current one.
+// failOver switches to a member that responds to a request for probePath. reason is the problem with the current one,
+// in the past tense, because the message stays even if that member recovers.
 async function failOver(reason, probePath) {
   const oldID = currentMember.id;
   if (!(await switchMember(probePath))) return;
@@ -247,15 +268,18 @@ $('new-key').onclick = editNewKey;
 $('to-recent').onclick = () => {
   if (selection.editor) closeEditor();
 };
+$('import').onclick = () => attempt(importKeys);
+$('export').onclick = () => attempt(openExportDialog);
 $('help-open').onclick = showHelp;
-$('token-form').onsubmit = onTokenSubmit;
 addEventListener('keydown', onKeyDown);
 addEventListener('beforeunload', confirmLeaving);
 addEventListener('hashchange', showView);
 addEventListener('resize', redrawTree);
-addEventListener('unauthorized', event => askForToken(event.detail));
+addEventListener('unauthorized', event => lock(event.detail));
+addEventListener('election', () => isOpen('cluster') && loop.wake());
 document.addEventListener('visibilitychange', onVisibilityChange);
 
-drawValue();
+drawNewKeyButton();
 showView();
 runLoop();
+setInterval(() => isSilent() && draw(), updateIntervalMs); // the loop may be waiting for a member that hangs

@@ -11,6 +11,7 @@ import {
   customNames,
   describeCluster,
   findLeader,
+  hasLostContact,
   isUp,
   knownStatuses,
   memberName,
@@ -171,12 +172,14 @@ function drawHeading(cell, {member, leaderID}) {
 }
 
 function rowClass(id, leaderID) {
+  if (hasLostContact()) return '';
   if (!isUp(id)) return 'silent';
   return id === leaderID ? 'leader' : '';
 }
 
 // describeState returns a member's role and term, or how long it has been unresponsive.
 function describeState(member, leaderID) {
+  if (hasLostContact()) return 'unknown';
   const {status = {}, receivedAt} = polls.get(member.id) || {};
   if (!isUp(member.id)) {
     return receivedAt ? `no response for ${formatDuration((Date.now() - receivedAt) / 1000)}` : 'no response';
@@ -226,6 +229,7 @@ export function drawLogo() {
 }
 
 function logoBarClass(id) {
+  if (hasLostContact()) return 'gone';
   if (id === currentMember.status.leader) return 'leader';
   return isUp(id) ? '' : 'gone';
 }

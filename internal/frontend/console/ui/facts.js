@@ -7,7 +7,7 @@ import {selection} from './selection.js';
 
 export function factsLine() {
   const line = el('p', {className: 'facts'}, ...entryFacts());
-  if (selection.entry?.lease) line.append(el('span', {id: 'expires'}, expiryText()));
+  if (selection.entry?.lease) line.append(el('span', {id: 'expires'}, describeExpiry(selection.entry)));
   if (currentMember.isStale) line.append(el('strong', {}, 'may be outdated'));
   return line;
 }
@@ -26,8 +26,9 @@ function entryFacts() {
   ];
 }
 
-function expiryText() {
-  const {expires} = selection.entry;
+// describeExpiry returns text such as "expires in 3 min".
+export function describeExpiry({lease, expires}) {
+  if (!lease) return 'never expires';
   if (!expires) return 'expires';
   const seconds = (new Date(expires) - Date.now()) / 1000;
   return `expires in ${formatDuration(seconds)}`;
@@ -40,5 +41,5 @@ export async function updateExpiry() {
   const [current] = await readEntries(key);
   if (selection.entry !== entry || current?.lease !== entry.lease) return; // the key has changed in the meantime
   entry.expires = current.expires;
-  if ($('expires')) setText($('expires'), expiryText());
+  if ($('expires')) setText($('expires'), describeExpiry(entry));
 }

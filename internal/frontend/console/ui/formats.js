@@ -1,11 +1,12 @@
 // Values as text, readable strings, JSON or hex, and the differences between two values.
 
 import {el, formatSize, narrowScreen, plural} from './lib.js';
+import {changedLines} from './linediff.js';
 
 const maxShownBytes = 64 << 10; // how much of a value is shown as strings or hex
 const maxSummaryLength = 90;
 const maxShownDiffLines = 12;
-const maxComparedLinePairs = 250_000;
+const expansionFactor = 100; // how many times as many lines a click shows
 
 // bytesOf returns the first maxBytes bytes of an entry's value.
 export function bytesOf(entry, maxBytes = Infinity) {
@@ -151,67 +152,36 @@ export function diff(before, after) {
 
   const entries = [before, after].filter(Boolean);
   const split = splitterFor(entries);
-  const lines = diffLines(before ? split(before) : [], after ? split(after) : []);
+  const lines = showLines(changedLines(before ? split(before) : [], after ? split(after) : []), maxShownDiffLines);
   const binaries = entries.filter(isBinary);
   if (binaries.some(isLong)) return [...lines, note('Only the strings in the first 64 KiB are compared')];
   if (lines.length) return lines;
+  if (entries.length === 1) return [el(after ? 'ins' : 'del', {}, summarizeValue(entries[0]))];
   return [note(binaries.length ? 'Only unreadable bytes differ' : 'Only the formatting differs')];
 }
 
-// withoutCommonEnds returns two lists of lines without the lines that both start or end with.
-function withoutCommonEnds(a, b) {
-  const shorter = Math.min(a.length, b.length);
-  let head = 0;
-  while (head < shorter && a[head] === b[head]) head++;
-  let tail = 0;
-  while (head + tail < shorter && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
-  return [a.slice(head, a.length - tail), b.slice(head, b.length - tail)];
-}
+// showLines returns elements for at most limit of the changed lines, and a button that shows more. Removed and added
+// lines share the limit, so that a long block of one kind does not hide the other.
+function showLines(lines, limit) {
+  const addedCount = lines.filter(line => line.isAdded).length;
+  const room = {del: Math.min(lines.length - addedCount, Math.max(limit / 2, limit - addedCount))};
+  room.ins = limit - room.del;
 
-// diffLines returns elements for the first lines that differ.
-function diffLines(before, after) {
-  const [a, b] = withoutCommonEnds(before, after);
-  const linePairs = (a.length + 1) * (b.length + 1);
-  if (linePairs > maxComparedLinePairs) return [note(`${plural(after.length, 'line')}, too many to compare`)];
-
-  const lines = changedLines(a, b);
-  const omittedCount = lines.length - maxShownDiffLines;
-  if (omittedCount <= 0) return lines;
-  return [...lines.slice(0, maxShownDiffLines), note(`and ${plural(omittedCount, 'more line')}`)];
-}
-
-// changedLines returns a del element for each line of a, and an ins element for each line of b, except for the lines in
-// their longest common subsequence.
-function changedLines(a, b) {
-  const lengths = commonSubsequenceLengths(a, b);
-  const lines = [];
-  let i = 0;
-  let j = 0;
-  while (i < a.length && j < b.length) {
-    if (a[i] === b[j]) {
-      i++;
-      j++;
-    } else if (lengths[i + 1][j] >= lengths[i][j + 1]) {
-      lines.push(el('del', {}, a[i]));
-      i++;
-    } else {
-      lines.push(el('ins', {}, b[j]));
-      j++;
-    }
+  const elements = [];
+  for (const {text, isAdded} of lines) {
+    const tag = isAdded ? 'ins' : 'del';
+    if (room[tag] === 0) continue;
+    room[tag]--;
+    elements.push(el(tag, {}, text));
   }
-  for (const line of a.slice(i)) lines.push(el('del', {}, line));
-  for (const line of b.slice(j)) lines.push(el('ins', {}, line));
-  return lines;
-}
+  if (elements.length === lines.length) return elements;
 
-// commonSubsequenceLengths returns a table in which [i][j] is the length of the longest common subsequence of
-// a.slice(i) and b.slice(j).
-function commonSubsequenceLengths(a, b) {
-  const lengths = Array.from({length: a.length + 1}, () => new Uint16Array(b.length + 1));
-  for (let i = a.length - 1; i >= 0; i--) {
-    for (let j = b.length - 1; j >= 0; j--) {
-      lengths[i][j] = a[i] === b[j] ? lengths[i + 1][j + 1] + 1 : Math.max(lengths[i + 1][j], lengths[i][j + 1]);
-    }
-  }
-  return lengths;
+  const moreCount = Math.min(lines.length, limit * expansionFactor) - elements.length;
+  const button = el('button', {type: 'button', className: 'plain'}, `Show ${plural(moreCount, 'more line')}`);
+  button.onclick = () => {
+    for (const element of elements) element.remove();
+    for (const element of showLines(lines, limit * expansionFactor)) button.before(element);
+    button.remove();
+  };
+  return [...elements, button];
 }

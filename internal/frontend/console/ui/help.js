@@ -12,7 +12,6 @@ export async function openHelp() {
   const token = sessionStorage.getItem('token');
   const login = token ? `, logged in with the token ${describeToken()}` : '';
   setText($('version'), `Pontoon ${currentMember.status?.version || ''}${login}`);
-  $('log-out').hidden = !token;
   $('credentials').hidden = !token && !usesTLS;
   setText($('usage'), curlExample(exampleKey()));
   setText($('run'), '');
@@ -41,8 +40,3 @@ function describeHowToRun(program) {
   const command = `${environment}${program.run} get ${keyText(exampleKey())}`;
   return `Save it as ${program.file}, check its first lines for requirements, and run it: ${command}`;
 }
-
-$('log-out').onclick = () => {
-  sessionStorage.removeItem('token');
-  location.reload();
-};

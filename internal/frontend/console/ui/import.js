@@ -1,24 +1,27 @@
 // Importing a file that an export or a backup has produced. The member treats the file as the source of an undo. So it
 // verifies the whole file while it makes the plan, and the history stays intact.
 
-import {ask, field} from './dialog.js';
-import {el, getJSON, plural} from './lib.js';
-import {describeError} from './notice.js';
-import {changesKeys, describeEffects, warning} from './plan.js';
+import {ask, field, waitFor} from './dialog.js';
+import {describeError, el, getJSON, plural, warning} from './lib.js';
+import {changesKeys, describeEffects} from './plan.js';
 import {applyPlan, showResult} from './undo.js';
 
-const title = 'Import keys';
 const request = 'restore=true&match=*&overwrite=true';
 
 // importKeys asks for a file, shows its plan, and applies the plan if the user confirms it.
 export async function importKeys() {
   const file = await askForFile();
   if (!file) return;
-  const plan = await loadPlan(file);
-  if (!plan || !(await confirmPlan(plan))) return;
+  const title = `Import ${file.name}`;
+  const plan = await loadPlan(title, file);
+  if (!plan || !(await confirmPlan(title, plan))) return;
   try {
     const result = await applyPlan(`${request}&base=${plan.base}`, {body: file});
-    showResult(result, `Imported ${plural(result.put, 'key')}.`, 'Undo this import');
+    showResult(
+      result,
+      `Imported ${plural(result.put, 'key')} from ${file.name}.`,
+      result.put ? 'Undo this import' : '',
+    );
   } catch (error) {
     await ask(title, [warning(describeError(error)), el('p', {}, 'Import the file again to see what is left to do.')]);
   }
@@ -32,23 +35,25 @@ async function askForFile() {
     el('p', {}, 'Tokens and keys with leases are skipped. To rebuild a cluster, use pontoon restore.'),
     field('File', input),
   ];
-  return (await ask(title, content, 'Preview')) ? input.files[0] : null;
+  return (await ask('Import keys', content, 'Preview')) ? input.files[0] : null;
 }
 
-// loadPlan returns the plan for a file. If there is none, it tells the user why, and returns null.
-async function loadPlan(file) {
-  ask('Checking the file…', [el('p', {}, 'Nothing is written in this step.')]); // the next dialog replaces this one
+// loadPlan returns the plan for a file, unless the user cancels. If there is no plan, it tells the user why.
+async function loadPlan(title, file) {
+  const send = signal => getJSON(`/v1/undo?${request}&dry_run=true`, {method: 'POST', body: file, signal});
   try {
-    return await getJSON(`/v1/undo?${request}&dry_run=true`, {method: 'POST', body: file, signal: null});
+    return await waitFor(`Checking ${file.name}…`, 'Nothing is written in this step.', send);
   } catch (error) {
-    const advice = 'The file must be a complete export. For an encrypted backup or more options, use pontoon restore.';
+    const advice =
+      'The file must be a complete export, as Export or pontoon backup writes it. For an encrypted backup or more ' +
+      'options, use pontoon restore. To store any other file as the value of a key, use pontoon put.';
     await ask(title, [warning(`Nothing was imported: ${error.message}.`), el('p', {}, advice)]);
     return null;
   }
 }
 
 // confirmPlan shows a plan, and reports whether the user wants to apply it.
-async function confirmPlan(plan) {
+async function confirmPlan(title, plan) {
   const view = el('div', {id: 'undo-plan'}, ...(plan.warnings ?? []).map(warning), ...describeEffects(plan));
   const refusal = refusalOf(plan);
   if (!refusal) return !!(await ask(title, [view], 'Import'));

@@ -6,6 +6,7 @@ export const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 // ---- DOM nodes.
 
 // $ returns the element with an ID.
+/** @type {(id: string) => HTMLElement} */
 export const $ = id => document.getElementById(id);
 
 // el creates an element.
@@ -14,6 +15,9 @@ export function el(tag, properties = {}, ...children) {
   node.append(...children);
   return node;
 }
+
+// warning returns a paragraph that stands out.
+export const warning = text => el('p', {className: 'warning'}, text);
 
 // setText changes a node only if its text differs, so that screen readers do not repeat it.
 export function setText(node, text) {
@@ -133,7 +137,7 @@ export function curlExample(key) {
 // ---- Requests. They go to one member: the one that serves this page or, if that one fails, another one.
 
 const requestTimeoutMs = 7000;
-const maxSilenceSeconds = 3;
+const maxSilenceMs = 2500;
 
 // currentMember is the member that receives the requests.
 export const currentMember = {
@@ -141,6 +145,7 @@ export const currentMember = {
   url: '', // empty for the member that serves the page
   status: null, // its latest response to GET /v1/status
   respondedAtMs: Date.now(),
+  awaitedSinceMs: 0, // when the page first asked for its status after that response; zero if it has not asked
   isStale: false, // its data may be outdated
   unavailableReason: '', // why it rejected the latest watch with status 503; empty if it did not
   watchState: 'none', // 'none', 'working' or 'broken'
@@ -150,7 +155,8 @@ export const currentMember = {
 export const secondsSinceResponse = () => (Date.now() - currentMember.respondedAtMs) / 1000;
 
 // isSilent reports whether the member has stopped responding.
-export const isSilent = () => secondsSinceResponse() > maxSilenceSeconds;
+export const isSilent = () =>
+  currentMember.awaitedSinceMs > 0 && Date.now() - currentMember.awaitedSinceMs > maxSilenceMs;
 
 // requestError returns the error for a request with the given options. All requests except reads have a method.
 const requestError = (options, message, fields) =>
@@ -175,10 +181,14 @@ export async function sendRequest(path, {url = currentMember.url, ...options} = 
 
   const problem = response.ok ? null : await response.json().catch(() => ({}));
   if (response.status >= 500 && !problem.code) throwNoResponse(options); // a proxy cannot reach the member
-  currentMember.respondedAtMs = Date.now();
+  if (url === currentMember.url) {
+    currentMember.respondedAtMs = Date.now();
+    currentMember.awaitedSinceMs = 0;
+  }
   if (response.ok) return response;
 
-  const message = problem.detail || problem.title || response.statusText || `status ${response.status}`;
+  const detail = problem.detail?.replace(/^the body: /, ''); // the user has not seen the request
+  const message = detail || problem.title || response.statusText || `status ${response.status}`;
   if (response.status === 401) dispatchEvent(new CustomEvent('unauthorized', {detail: token && message}));
   throw requestError(options, message, {...problem, status: response.status});
 }
@@ -208,8 +218,21 @@ export const isLongID = id => String(id).length > 2;
 // explainError returns the reason for a failed request, and what to do about it, as the end of a sentence.
 export const explainError = error => (error.hint ? `${error.message}; ${error.hint}.` : `${error.message}.`);
 
+// describeError returns a sentence about a failed request. For a write, it includes the outcome.
+export function describeError(error) {
+  if (error.isRefusal) return error.message;
+  if (!error.isWrite) return `The request failed: ${error.message}.`;
+  if (isOutcomeUnknown(error)) return `The change may or may not have been applied: ${error.message}.`;
+  return `${error.outcome === 'applied' ? 'Partly applied' : 'Not applied'}: ${error.message}.`;
+}
+
+// refusal returns an error with a complete sentence that says why the page does not do something.
+export const refusal = sentence => Object.assign(new Error(sentence), {isRefusal: true});
+
 // listKeys reads this member's data without asking the leader. Newer changes arrive with the watch.
-export const listKeys = options => getJSON(`/v1/kv?${query({...options, consistency: 'stale'})}`);
+export function listKeys(options, requestOptions) {
+  return getJSON(`/v1/kv?${query({...options, consistency: 'stale'})}`, requestOptions);
+}
 
 // readEntries reads the entries from the key first through the key last, which defaults to first.
 export async function readEntries(first, last = first) {
@@ -219,15 +242,6 @@ export async function readEntries(first, last = first) {
 
 // idempotencyHeader returns an Idempotency-Key, so that the browser can repeat a request safely.
 export const idempotencyHeader = () => ({'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-')});
-
-// writeKey sends an idempotent request for a key. queryString includes the question mark.
-export function writeKey(method, key, {body, queryString = '', headers} = {}) {
-  return sendRequest(`/v1/kv/${keyPath(key)}${queryString}`, {
-    method,
-    body,
-    headers: {...idempotencyHeader(), ...headers},
-  });
-}
 
 // watch calls onOpen once the member has accepted a watch, and then onMessage for each message, until the watch ends
 // or is aborted.

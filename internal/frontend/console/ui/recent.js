@@ -119,7 +119,7 @@ function drawRows(actions) {
 function newRow() {
   const summary = el('p', {}, el('span'), el('a', {className: 'key'}));
   const facts = el('p', {className: 'quiet'}, el('span'), el('span'), el('span'));
-  return el('li', {}, el('div', {}, summary, facts), el('button', {}, 'Undo'));
+  return el('li', {}, el('div', {}, summary, facts), el('button', {className: 'needs-contact'}, 'Undo'));
 }
 
 // fillRow shows an action in a row.

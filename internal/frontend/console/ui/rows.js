@@ -8,6 +8,9 @@ import {countRows, folders, indexOf, openPrefixes, rowAt, topFolder, tree} from 
 // minHighlightGapMs keeps the animation from restarting for a key that changes all the time.
 const minHighlightGapMs = 500;
 
+const characterWidth = 8; // in pixels, rounded up
+const rowPadding = 72; // the pixels in a row that a name cannot use
+
 // A slot is {node, row, highlightedAtMs}: a DOM node, the row that it shows or null, and the time of the change that it
 // last highlighted.
 const slots = [];
@@ -25,6 +28,7 @@ export const rowContaining = node => slots.find(slot => slot.node.contains(node)
 export function drawRows() {
   const list = $('list');
   const height = rowHeight();
+  const width = Math.floor((list.clientWidth - rowPadding) / characterWidth);
   const total = countRows(topFolder());
   const cursorIndex = indexOf(tree.cursor);
   while (slots.length < Math.ceil(list.clientHeight / height) + 1) addSlot();
@@ -37,7 +41,7 @@ export function drawRows() {
     slot.node.hidden = !row;
     if (row) {
       placeRow(slot.node, index, index === cursorIndex);
-      drawRow(slot.node, row);
+      drawRow(slot.node, row, nameOf(row, index, width));
       highlightChange(slot, row);
     }
     slot.row = row;
@@ -64,7 +68,27 @@ function placeRow(node, index, hasCursor) {
   node.style.transform = `translateY(${index * rowHeight()}px)`;
 }
 
-function drawRow(node, {id, isFolder, parent, depth}) {
+// nameOf returns the text for a row. The end of a search result that is longer than width characters is cut off. If its
+// neighbors would then look the same, nameOf omits the middle instead, up to shortly before they differ.
+function nameOf({id, parent}, index, width) {
+  const text = keyText(id.slice(parent.lastIndexOf('/') + 1)) || '(the folder itself)';
+  if (!tree.searchResult || text.length <= width) return text;
+
+  const {ids} = tree.searchResult;
+  const shared = Math.max(...[index - 1, index + 1].map(i => sharedLength(text, keyText(ids[i] ?? ''))));
+  const headLength = Math.floor(width / 4);
+  const tailStart = Math.min(shared - headLength, text.length - (width - headLength - 1));
+  return tailStart > headLength ? `${text.slice(0, headLength)}…${text.slice(tailStart)}` : text;
+}
+
+// sharedLength returns the length of the common prefix of two strings.
+function sharedLength(a, b) {
+  let n = 0;
+  while (n < a.length && a[n] === b[n]) n++;
+  return n;
+}
+
+function drawRow(node, {id, isFolder, depth}, text) {
   node.ariaLevel = depth + 1;
   node.ariaExpanded = isFolder ? String(openPrefixes.has(id)) : null;
   node.classList.toggle('folder', isFolder);
@@ -72,7 +96,8 @@ function drawRow(node, {id, isFolder, parent, depth}) {
 
   const [name, preview] = node.children;
   name.style.paddingLeft = `${depth * 18 + 36}px`;
-  setText(name, keyText(id.slice(parent.lastIndexOf('/') + 1)) || '(the folder itself)');
+  name.title = keyText(id);
+  setText(name, text);
   setText(preview, isFolder ? folderPreview(id) : previews.get(id)?.text || '');
 }
 

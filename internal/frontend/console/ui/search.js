@@ -1,6 +1,6 @@
 // The search looks through the names of all keys. They are loaded once, and the watch then keeps them up to date.
 
-import {$, keyOf, listKeys, toKey} from './lib.js';
+import {$, keyOf, keyText, listKeys, toKey} from './lib.js';
 import {namesPerPage} from './loading.js';
 import {mayReadAll, scopeOf, scopes} from './rights.js';
 import {updateSubscription} from './subscription.js';
@@ -12,10 +12,15 @@ const minReloadGapMs = 10000;
 
 let allKeysLoaded; // the promise of the latest loadAllKeys
 
-// search replaces the tree with the keys that contain text. An empty string ends the search.
-export async function search(text) {
-  const lowerCase = toKey(text).toLowerCase();
-  const result = newFolder({isFlat: true, matches: key => key.toLowerCase().includes(lowerCase)});
+// fold returns text in a form in which case, and the encoding of accents, make no difference.
+const fold = text => text.toLowerCase().normalize();
+
+// search replaces the tree with the keys that contain the input, without the spaces around it. An empty input ends the
+// search.
+export async function search(input) {
+  const text = input.trim();
+  const folded = fold(text);
+  const result = newFolder({isFlat: true, matches: key => fold(keyText(key)).includes(folded)});
   tree.searchResult = text ? result : null;
   tree.cursor = '';
   $('list').scrollTop = 0;

@@ -5,7 +5,7 @@
 
 import {authorOf, effectOf, listActions, nameOf, periodOf, revisionsOf} from './actions.js';
 import {describeCommand} from './command.js';
-import {ask, field} from './dialog.js';
+import {ask, field, waitFor} from './dialog.js';
 import {
   $,
   el,
@@ -17,6 +17,7 @@ import {
   keyText,
   parentsOf,
   query,
+  warning,
 } from './lib.js';
 import {interruptLongRead, longRead} from './longread.js';
 import {
@@ -26,7 +27,6 @@ import {
   describeKeys,
   describePlan,
   describeResult,
-  warning,
 } from './plan.js';
 import {mayWrite} from './rights.js';
 import {formatTime, localTime} from './times.js';
@@ -286,25 +286,26 @@ function selectionOf(request) {
   return options.filter(option => /^(key|prefix|match)=/.test(option)).join('&');
 }
 
-// showResult shows the result of an undo or an import until the user dismisses it, and offers to reverse it. The
-// console applies only atomic plans, so the revisions contain no changes by other clients.
+// showResult shows the result of an undo, an import or a delete until the user dismisses it. Unless reverseLabel is
+// empty, it offers to reverse it. The console applies only atomic plans, so the revisions contain no changes by other
+// clients.
 export function showResult(result, text = describeResult(result), reverseLabel = 'Reverse this undo') {
   const change = revisionsOf({first_revision: result.first_revision, last_revision: result.revision});
-  const reverse = el('button', {onclick: () => undoChange(query({change, match: '*'}))}, reverseLabel);
+  const reverse = el(
+    'button',
+    {className: 'needs-contact', onclick: () => undoChange(query({change, match: '*'}))},
+    reverseLabel,
+  );
   const dismiss = el('button', {onclick: () => $('undone').replaceChildren()}, 'Dismiss');
-  $('undone').replaceChildren(el('p', {}, text), reverse, dismiss);
+  $('undone').replaceChildren(el('p', {}, text), reverseLabel && reverse, dismiss);
 }
 
 // applyPlan applies a plan, however long that takes. options has the headers or the body of the request.
 export async function applyPlan(request, options) {
-  const note = el('p', {}, 'Keep this page open until the plan has been applied.');
-  const closed = ask('Applying the plan…', [note]);
-  try {
-    return await getJSON(`/v1/undo?${request}`, {method: 'POST', signal: null, ...options});
-  } finally {
-    if (note.isConnected) $('ask').close();
-    await closed;
-  }
+  const response = getJSON(`/v1/undo?${request}`, {method: 'POST', signal: null, ...options});
+  // Closing the dialog cannot take the request back, so its result is reported anyway.
+  await waitFor('Applying the plan…', 'Keep this page open until the plan has been applied.', () => response);
+  return response;
 }
 
 // describeFailure says why applying a plan failed, and whether it may have been applied anyway.
