@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/api"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -127,7 +128,7 @@ func (u *upgrade) emptyDisk() {
 
 func (u *upgrade) awaitVoter(id int) {
 	poll.Until(u.T, "the promotion of the new member", func() bool {
-		return !u.MemberEntry(1, int(u.Procs[id].Status().ID)).Learner
+		return u.MemberEntry(1, int(u.Procs[id].Status().ID)).Role == api.RoleVoter
 	})
 }
 
