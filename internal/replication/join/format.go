@@ -1,6 +1,7 @@
 package join
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -27,15 +28,13 @@ func AddFormatAdvice(refusal error) error {
 	if !ok {
 		return refusal
 	}
-	format, err := findFormat(missing.Dir)
-	switch {
-	case err != nil:
+	hint, err := adviseFormat(missing.Dir)
+	if err != nil {
 		return errors.Join(refusal, err)
-	case format == 0:
-		return fmt.Errorf("%w; it has no data in format 12 or 13, so check --data-dir; if an earlier build has used it: %s",
-			refusal, storage.EarlierFormatHint)
 	}
-	return fmt.Errorf("%w; %s", refusal, storage.FormatHint(missing.Dir, format))
+	noData := "it has no data in format 12 or 13, so check --data-dir; if an earlier build has used it: " +
+		storage.EarlierFormatHint
+	return fmt.Errorf("%w; %s", refusal, cmp.Or(hint, noData))
 }
 
 // checkFormatFile returns an error if data only seems damaged, because the file "format" has the wrong number.
@@ -47,28 +46,33 @@ func checkFormatFile(disk *storage.Store) error {
 	if err != nil || loaded != nil {
 		return err
 	}
-	format, err := findFormat(disk.Dir)
-	if err != nil || format == 0 {
+	hint, err := adviseFormat(disk.Dir)
+	if err != nil || hint == "" {
 		return err
 	}
-	return fmt.Errorf("%w: the data in %s has format %d, but its file \"format\" says %d; %s",
-		storage.ErrRefused, disk.Dir, format, disk.Format(), storage.FormatHint(disk.Dir, format))
+	return fmt.Errorf("%w: the data in %s does not have format %d, as its file \"format\" says; %s",
+		storage.ErrRefused, disk.Dir, disk.Format(), hint)
 }
 
-// findFormat returns a format in which the data in dir can be read and matches the checksums in its log, or zero if
-// there is none. It changes nothing.
-func findFormat(dir string) (int, error) {
+// adviseFormat says how to restore the file "format". It looks for a format in which the data in dir can be read and
+// matches the checksums in its log. The result is empty if there is none. It changes nothing.
+func adviseFormat(dir string) (hint string, err error) {
 	for _, format := range []int{storage.CurrentFormat, storage.Format12} {
 		loaded, err := storage.ReadInFormat(dir, format)
 		if err != nil {
-			return 0, err
+			return "", err
 		}
 		if loaded == nil {
 			continue
 		}
-		if status, err := fsm.Replay(loaded); err == nil && status == consistency.Consistent {
-			return format, nil
+		if status, err := fsm.Replay(loaded); err != nil || status != consistency.Consistent {
+			continue
+		}
+		if hint == "" {
+			hint = storage.FormatHint(dir, format)
+		} else if table := loaded.Table(); len(table.Members) > 1 && storage.UsesFormat12(format, table) {
+			return "copy that file from another member", nil // both formats fit, but it must be that of the others
 		}
 	}
-	return 0, nil
+	return hint, nil
 }
