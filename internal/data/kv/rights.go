@@ -13,6 +13,8 @@ type Rights struct {
 	Grants  []Grant
 	Cluster bool // change members and transfer leadership
 	Tokens  bool // create, update and delete tokens that have no more rights than these
+
+	roles []*roleGrants // set by State.Token; see AllGrants
 }
 
 // Grant permits reading the keys that start with Prefix and, if Write is set, also changing them.
@@ -72,13 +74,17 @@ func (r *Rights) AllowsReading(spans []record.Span) bool {
 
 // CanWrite reports whether the grants permit writing any keys at all.
 func (r *Rights) CanWrite() bool {
-	return slices.ContainsFunc(r.Grants, func(g Grant) bool { return g.Write })
+	return slices.ContainsFunc(r.Grants, func(g Grant) bool { return g.Write }) ||
+		slices.ContainsFunc(r.roles, func(role *roleGrants) bool { return role.hasWrite })
 }
 
 // Readable returns the keys that the grants permit reading, as ascending and disjoint spans.
-func (r *Rights) Readable() (spans []record.Span) {
-	for i := range r.Grants {
-		if g := &r.Grants[i]; g.permits(false) {
+func (r *Rights) Readable() []record.Span { return r.spans(false) }
+
+// spans returns the keys that the grants permit reading, or writing, as ascending and disjoint spans.
+func (r *Rights) spans(write bool) (spans []record.Span) {
+	for _, g := range r.AllGrants() {
+		if g.permits(write) {
 			spans = append(spans, g.Span())
 		}
 	}
@@ -99,6 +105,11 @@ func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
 			return span.End, true
 		}
 	}
+	for _, role := range r.roles {
+		if end, ok := role.grantEnd(key, write); ok {
+			return end, true
+		}
+	}
 	return "", false
 }
 
@@ -110,7 +121,7 @@ func (r *Rights) Includes(other *Rights) bool {
 	if other.Tokens && !r.Tokens {
 		return false
 	}
-	for _, g := range other.Grants {
+	for _, g := range other.AllGrants() {
 		if g.Write && !r.Allows(g.Span(), true) {
 			return false
 		}
