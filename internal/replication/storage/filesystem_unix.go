@@ -23,11 +23,14 @@ const (
 	unlimitedBytes = 1 << 50
 )
 
+// statfs is a variable so that tests can report a full disk.
+var statfs = syscall.Statfs
+
 // statFileSystem returns the size of the file system in bytes, or 0 if it reports none, and how many bytes this process
 // can still write. None are free if inodes have been missing for longer than noInodesGrace.
 func (s *Store) statFileSystem() (size, free int64, err error) {
 	var st syscall.Statfs_t
-	if err := syscall.Statfs(s.Dir, &st); err != nil {
+	if err := statfs(s.Dir, &st); err != nil {
 		return 0, 0, err
 	}
 	size = int64(st.Blocks) * blockBytes(&st)
@@ -57,7 +60,7 @@ func hasInodes(st *syscall.Statfs_t) bool {
 // FreeSpace returns how many bytes this process can write to new files in dir.
 func FreeSpace(dir string) (int64, error) {
 	var st syscall.Statfs_t
-	if err := syscall.Statfs(dir, &st); err != nil {
+	if err := statfs(dir, &st); err != nil {
 		return 0, &fs.PathError{Op: "statfs", Path: dir, Err: err}
 	}
 	if !hasInodes(&st) {
@@ -81,7 +84,7 @@ func (s *Store) Contains(dir string) bool {
 func hasLessThan(f *os.File, n int64) bool {
 	var st syscall.Statfs_t
 	err := syscall.Fstatfs(int(f.Fd()), &st)
-	return err == nil && availableBytes(&st) < n
+	return err == nil && st.Blocks > 0 && availableBytes(&st) < n
 }
 
 func tryLockDirExclusive(dir string) (*fileutil.LockedFile, error) {

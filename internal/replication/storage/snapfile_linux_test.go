@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"testing"
@@ -47,10 +46,12 @@ func TestPauseAfterUnexpectedlyFullDisk(t *testing.T) {
 // and retries after a pause.
 func TestPauseAfterFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// The kernel resolves s.Dir to /proc, which has no free space. filepath.Join resolves it to dir.
-		dir := t.TempDir()
-		must(t, os.Symlink("/proc/self", filepath.Join(dir, "link")))
-		s := &Store{Dir: dir + "/link/.."}
+		defer func() { statfs = syscall.Statfs }()
+		statfs = func(_ string, st *syscall.Statfs_t) error {
+			*st = syscall.Statfs_t{Frsize: 4096, Blocks: 1000} // none are available
+			return nil
+		}
+		s := &Store{Dir: t.TempDir()}
 		must(t, makeDir(s.SnapshotDir()))
 		header := SnapshotHeader{Index: 5, Term: 1, Members: singleMember()}
 		state := stateAt(4)
