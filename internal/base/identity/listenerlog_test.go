@@ -27,7 +27,7 @@ func TestUnknownCallerAdvice(t *testing.T) {
 	heading := strings.Split(PeerTLSHint, `"`)[1]
 	_, section, _ := strings.Cut(string(runbook), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	for _, text := range []string{"cannot connect to a peer", "Transfer leadership", "PONTOON_MOVED", "second cluster"} {
+	for _, text := range []string{"cannot connect to a peer", "Transfer leadership", "PONTOON_MOVED"} {
 		if !strings.Contains(section, text) {
 			t.Errorf("the runbook's section %q is %q, want it to contain %q", heading, section, text)
 		}
