@@ -105,27 +105,33 @@ func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) [
 // MarshalJSON implements json.Marshaler.
 func (e Entry) MarshalJSON() ([]byte, error) { return e.AppendJSON(nil), nil }
 
+// jsonEntry is an Entry as JSON represents it.
+type jsonEntry struct {
+	Key            *string   `json:"key"`
+	KeyB64         []byte    `json:"key_b64"`
+	Value          *string   `json:"value"`
+	ValueB64       []byte    `json:"value_b64"`
+	CreateRevision int64     `json:"create_revision"`
+	ModRevision    int64     `json:"mod_revision"`
+	Version        int64     `json:"version"`
+	Lease          int64     `json:"lease,string"`
+	Expires        time.Time `json:"expires"`
+	TTL            string    `json:"ttl"`
+	Protected      bool      `json:"protected"`
+	Deleted        bool      `json:"deleted"`
+	Time           time.Time `json:"time"`
+}
+
 // UnmarshalJSON implements json.Unmarshaler. It ignores unknown fields, which later versions may add.
-func (e *Entry) UnmarshalJSON(data []byte) (err error) {
-	var raw struct {
-		Key            *string   `json:"key"`
-		KeyB64         []byte    `json:"key_b64"`
-		Value          *string   `json:"value"`
-		ValueB64       []byte    `json:"value_b64"`
-		CreateRevision int64     `json:"create_revision"`
-		ModRevision    int64     `json:"mod_revision"`
-		Version        int64     `json:"version"`
-		Lease          int64     `json:"lease,string"`
-		Expires        time.Time `json:"expires"`
-		TTL            string    `json:"ttl"`
-		Protected      bool      `json:"protected"`
-		Deleted        bool      `json:"deleted"`
-		Time           time.Time `json:"time"`
-	}
+func (e *Entry) UnmarshalJSON(data []byte) error {
+	var raw jsonEntry
 	if err := json.Unmarshal(data, &raw); err != nil {
 		return err
 	}
+	return e.set(&raw)
+}
 
+func (e *Entry) set(raw *jsonEntry) (err error) {
 	*e = Entry{
 		Key:            string(raw.KeyB64),
 		Value:          raw.ValueB64,
@@ -164,6 +170,26 @@ type List struct {
 	Next     string   `json:"next,omitempty"` // cursor for after=; absent on the last page
 
 	PrefixesB64 [][]byte `json:"prefixes_b64,omitempty"`
+}
+
+// UnmarshalJSON implements json.Unmarshaler. It decodes all items in one pass, because Entry.UnmarshalJSON would scan
+// each of them again.
+func (l *List) UnmarshalJSON(data []byte) error {
+	type plain List // without this method
+	raw := struct {
+		*plain
+		Items []jsonEntry `json:"items"`
+	}{plain: (*plain)(l)}
+	if err := json.Unmarshal(data, &raw); err != nil || raw.Items == nil {
+		return err
+	}
+	l.Items = make([]Entry, len(raw.Items))
+	for i := range raw.Items {
+		if err := l.Items[i].set(&raw.Items[i]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Trailer is the last line of an export.
