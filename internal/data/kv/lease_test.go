@@ -468,3 +468,25 @@ func TestChosenLeaseID(t *testing.T) {
 		}
 	}
 }
+
+// At feature level 2, a grant counts as a renewal. A put with a TTL does not, so a leader change does not extend it.
+func TestFirstRenewalInMemory(t *testing.T) {
+	s := NewState()
+	apply(t, s, advanceInTerm(1, 0, 0))
+	granted := apply(t, s, *new(grant(10*time.Second, 0)).AtLevel(RevisedLevel))[0].Lease.ID
+	put := Command{Op: OpPut, Key: "k", TTL: 10 * time.Second}
+	implicit := apply(t, s, *put.AtLevel(RevisedLevel))[0].Entry.Lease
+	apply(t, s, advanceInTerm(1, 1000, s.Applied()))
+	for lease, want := range map[int64]bool{granted: true, implicit: false} {
+		if _, ok := s.KeepAliveInMemory(&Command{Op: OpKeepAlive, Lease: lease}, 1, time.Second); ok != want {
+			t.Errorf("the first renewal of lease %d is in memory: %t, want %t", lease, ok, want)
+		}
+	}
+
+	apply(t, s, advanceInTerm(1, 3000, 0), advanceInTerm(2, 3000, 0)) // the renewal may be lost
+	for lease, want := range map[int64]int64{granted: 13_100, implicit: 11_000} {
+		if l, _ := s.leases.get(lease); l.Deadline != want {
+			t.Errorf("after a leader change, lease %d has the deadline %d, want %d", lease, l.Deadline, want)
+		}
+	}
+}

@@ -23,8 +23,8 @@ const responseTime = 100
 //
 // Giving such leases their full TTL from the end of that epoch therefore ensures that none expires early, because later
 // leaders count only time after that point. The new deadlines all derive from one number, so a leader change takes
-// constant time. However often the leader changes, a lease is extended at most once after its last renewal, and not at
-// all if it was never renewed.
+// constant time. However often the leader changes, a lease is extended at most once after its last renewal. A revised
+// OpGrant counts as an OpKeepAlive here, but a put with a TTL does not.
 type epochs struct {
 	term    uint64 // of the last clock advance
 	current uint32

@@ -6,10 +6,11 @@ import (
 	"pontoon/internal/data/codec"
 )
 
-// Feature level 2 has revised some rules for access. Logs of level 1 must replay as before, so the new rules apply only
+// Feature level 2 has revised some rules for access and leases. Logs of level 1 must replay as before, so the new rules apply only
 // to commands that have Command.Revised:
 //
 //   - A user may renew the lease of another client (State.mayRenew).
+//   - The first renewal of a granted lease needs no log entry (leases.grant).
 //   - Deleting a token revokes its certificates permanently (revocations).
 //   - Unchecked passwords are dropped when the state begins to require tokens (State.requireTokens).
 
@@ -20,7 +21,7 @@ const RevisedLevel = 2
 const revisedBit Op = 1 << 6
 
 // revisable lists the operations that the revised rules affect.
-var revisable = []Op{OpKeepAlive, OpCreateToken, OpDeleteToken, OpRestoreTokens, OpAuth}
+var revisable = []Op{OpGrant, OpKeepAlive, OpCreateToken, OpDeleteToken, OpRestoreTokens, OpAuth}
 
 // AtLevel returns the command to propose in a cluster with the given feature level. It does not modify c.
 func (c *Command) AtLevel(level int) *Command {
