@@ -158,6 +158,7 @@ const (
 	fieldUpdate
 	fieldSaved
 	fieldAuth
+	fieldGuard
 )
 
 func (cmd *Command) codeField(c *codec.Coder, f field) {
@@ -177,6 +178,10 @@ func (cmd *Command) codeField(c *codec.Coder, f field) {
 	case fieldTxn:
 		if codec.Present(c, &cmd.Txn) {
 			cmd.Txn.code(c, 0)
+		}
+	case fieldGuard:
+		if codec.Present(c, &cmd.Guard) {
+			cmd.Guard.code(c)
 		}
 	case fieldAdvance:
 		cmd.Advance.code(c)
