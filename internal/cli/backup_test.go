@@ -22,7 +22,7 @@ func TestRestoreCountsExpiredKeys(t *testing.T) {
 `), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	code, stdout, stderr := runCommand(t, "restore", file, "--endpoints", member.URL)
+	code, stdout, stderr := runCommand(t, "restore", file, "--yes", "--endpoints", member.URL)
 	if code != 0 || stdout != "2 keys restored, 1 had expired; the store is at revision 9\n" {
 		t.Errorf("exit code %d, %q, %q", code, stdout, stderr)
 	}

@@ -54,5 +54,6 @@ func TestConfirmations(t *testing.T) {
 	}
 	do("backup "+file, "has no keys")
 	run(answer{func() {}, "n"}, "restore "+file, "try pontoon undo.*not confirmed")
-	run(os.Stdin, "restore "+file, "258 keys restored")
+	run(os.Stdin, "restore "+file, "discards the history.*add --yes")
+	run(os.Stdin, "restore "+file+" --yes", "258 keys restored")
 }

@@ -168,6 +168,6 @@ func TestBucketAfterRestart(t *testing.T) {
 
 	pontoon("backup", "s3://my-backups/single")
 	pontoon("del", "k")
-	pontoon("restore", "s3://my-backups/single")
+	pontoon("restore", "s3://my-backups/single", "--yes")
 	s.Procs[1].Get("k", "v")
 }
