@@ -2,6 +2,7 @@ package backupfile
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -196,16 +197,24 @@ func (r *Reader) parseNext() (Line, error) {
 	l, err := parseLine(&r.json, &r.options.Limits)
 	isFirst := r.totals.Items+r.totals.Tokens == 0
 	if err != nil && isFirst && !exportLine.Match(text) {
-		if bytes.HasPrefix(text, []byte("\xff\xfe")) || bytes.HasPrefix(text, []byte("\xfe\xff")) {
-			return l, errUTF16
-		}
-		return l, ErrNotExport
+		return l, notExport(text, err)
 	}
 	if err != nil && r.lines.unterminated && r.options.Backup {
 		return l, r.Incomplete(fmt.Sprintf("line %d is truncated", r.number))
 	}
 	l.Raw = text
 	return l, err
+}
+
+// notExport returns the error for a first line that is in another format. err is the parser's.
+func notExport(text []byte, err error) error {
+	switch {
+	case bytes.HasPrefix(text, []byte("\xff\xfe")), bytes.HasPrefix(text, []byte("\xfe\xff")):
+		return errUTF16
+	case text[0] == '{' && json.Valid(text): // it may be a user's own line, so name the unknown field
+		return &errs.Error{Err: ErrNotExport, Detail: ErrNotExport.Detail + "; " + err.Error(), Hint: ErrNotExport.Hint}
+	}
+	return ErrNotExport
 }
 
 // exportLine matches a line that may be invalid or truncated, but is meant to be in this format: an object with a field
