@@ -94,7 +94,7 @@ func Main(ctx context.Context, version string, command []string, stdout, stderr 
 	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE
 	// still ends the others, as in pontoon ls | head. Unlike signal.Ignore, signal.Notify does not affect child
 	// processes.
-	if slices.Contains([]string{"backup", "restore", "undo", "lock", "register"}, command[0]) {
+	if slices.Contains([]string{"backup", "restore", "undo", "apply", "lock", "register"}, command[0]) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
 
@@ -186,6 +186,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 
 	addGroup(root, "Server", demoCommand(), etcdCommand())
 	addGroup(root, "Key", getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand())
+	addGroup(root, "Configuration", exportCommand(), diffCommand(), applyCommand())
 	addGroup(root, "Coordination", lockCommand(), registerCommand())
 	addGroup(root, "Undo and backup", historyCommand(), undoCommand(), backupCommand(), restoreCommand(), verifyCommand())
 	addGroup(root, "Cluster", statusCommand(), membersCommand(), leaderCommand(), recoverCommand())

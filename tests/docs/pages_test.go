@@ -157,7 +157,7 @@ func TestReadmeNames(t *testing.T) {
 	const flagName = `--([a-z][a-z-]*)`
 	for _, command := range []string{
 		"backup", "bench", "demo", "history", "ls", "members add", "members remove", "put", "recover", "restore", "verify",
-		"undo", "watch", "token create", "etcd check", "connection",
+		"undo", "apply", "watch", "token create", "etcd check", "connection",
 	} {
 		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
 		known = append(known, harness.Submatches(flagName, help)...)

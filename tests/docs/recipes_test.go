@@ -4,10 +4,10 @@ package docs
 
 import (
 	"context"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -18,45 +18,28 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The recipe for Git keeps every byte, can be repeated, and changes nothing if it cannot read the files. It reads no
-// files outside the directory.
-func TestGitRecipe(t *testing.T) {
+// The deploy in the README copies every byte from one prefix to another, and deletes the other keys.
+func TestReadmeDeploy(t *testing.T) {
 	t.Parallel()
-	page := harness.ReadFile(t, "../../docs/recipes.md")
-	pack := harness.Submatches(`(?ms)^(pack\(\) \{.*?^\}\n)`, page)[0]
-	restore := harness.Submatches(`(?m)^(pontoon restore settings.*--yes)`, page)[0]
+	script := harness.Submatches("(?ms)^(pontoon export .*?)^```", harness.ReadFile(t, "../../README.md"))[0]
 	s := harness.StartCluster(t, 1)
-	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
-	work, err := filepath.EvalSymlinks(t.TempDir())
-	harness.Must(t, err)
-	for _, dir := range []string{"settings", "empty", "unreadable", "links", "lines/a\n..", "private/keys"} {
-		harness.Must(t, os.MkdirAll(filepath.Join(work, dir), 0o700))
+	member := s.Procs[1]
+	for _, v := range harness.AwkwardValues {
+		member.Put("staging/"+v.Name, v.Bytes)
+	}
+	member.Put("prod/obsolete", "x")
+
+	env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
+	revision := strconv.Itoa(1 + len(harness.AwkwardValues) + 1)
+	p := harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-c", strings.Replace(script, "812", revision, 1)))
+	p.WantExit(0)
+	if want := "--if-revision " + revision + "\n"; !strings.Contains(p.Stdout(), want) {
+		t.Errorf("the commands did not print %q", want)
 	}
 	for _, v := range harness.AwkwardValues {
-		harness.WriteFile(t, work, "settings/"+v.Name, v.Bytes)
+		member.WantValue("prod/", v)
 	}
-	for _, file := range []string{"unreadable/a", "token", "private/keys/token", "lines/a", "lines/a\n../token"} {
-		harness.WriteFile(t, work, file, "secret")
-	}
-	harness.Must(t, os.Symlink("../token", filepath.Join(work, "links/token")))
-	harness.Must(t, os.Symlink("private", filepath.Join(work, "link")))
-	socket, err := net.Listen("unix", filepath.Join(work, "unreadable/b")) // not even root can open it
-	harness.Must(t, err)
-	defer socket.Close()
-
-	for _, dir := range []string{
-		"settings", "./settings/", work + "/settings", "empty", "unreadable", "missing",
-		"links", "link", "link/.", "link/keys", "lines",
-	} {
-		script := pack + `pack "$0" > settings.ndjson; ` + restore
-		code := harness.Run(t, harness.Command(work, env, "sh", "-c", script, dir)).Wait()
-		if want := filepath.Base(dir) == "settings"; (code == 0) != want {
-			t.Errorf("with the directory %s, the exit code is %d; want success: %t", dir, code, want)
-		}
-		for _, v := range harness.AwkwardValues {
-			s.Procs[1].WantValue("settings/", v)
-		}
-	}
+	member.Want(http.StatusNotFound, http.MethodGet, "/prod/obsolete", "")
 }
 
 // The shell job queue runs a job exactly once even if the job reuses a locked job's key.
@@ -101,7 +84,7 @@ func TestQueueRecipe(t *testing.T) {
 // The import from etcd keeps every byte, skips locks, and fails if the member rejects the keys.
 func TestImportRecipe(t *testing.T) {
 	t.Parallel()
-	harness.Need(t, "etcd", "etcdctl", "jq", "curl")
+	harness.Need(t, "etcd", "etcdctl")
 	dir := t.TempDir()
 	url := "http://127.0.0.1:" + harness.FreePort(t)
 	harness.Run(t, harness.Command(dir, nil, "etcd", "--listen-client-urls", url, "--advertise-client-urls", url,
@@ -120,20 +103,26 @@ func TestImportRecipe(t *testing.T) {
 	}
 	lease, err := etcd.Grant(ctx, 3600)
 	harness.Must(t, err)
-	put("lock", "held", clientv3.WithLease(lease.ID))
+	put("app/lock", "held", clientv3.WithLease(lease.ID))
 
-	member := harness.StartCluster(t, 1).Procs[1]
+	s := harness.StartCluster(t, 1)
+	member := s.Procs[1]
 	recipe := harness.Submatches("(?ms)^(etcdctl get .*?)^```", harness.ReadFile(t, "../../docs/recipes.md"))[0]
-	recipe = strings.Replace(recipe, "http://127.0.0.1:12380", member.URL, 1)
+	env := []string{
+		"ETCDCTL_ENDPOINTS=" + url,
+		"NO_PROXY=*",
+		"PONTOON_ENDPOINTS=" + member.URL,
+		"PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH"),
+	}
 	importKeys := func() *harness.Process {
-		return harness.Run(t, harness.Command(dir, []string{"ETCDCTL_ENDPOINTS=" + url, "NO_PROXY=*"}, "sh", "-c", recipe))
+		return harness.Run(t, harness.Command(dir, env, "sh", "-c", recipe))
 	}
 	importKeys().WantExit(0)
 	for _, v := range harness.AwkwardValues {
 		member.WantValue("app/", v)
 	}
-	member.Want(http.StatusNotFound, http.MethodGet, "/lock", "")
+	member.Want(http.StatusNotFound, http.MethodGet, "/app/lock", "")
 
-	put(strings.Repeat("k", 5000), "the key is too long")
-	importKeys().WantExit(22) // curl's code for an error response
+	put("app/"+strings.Repeat("k", 5000), "the key is too long")
+	importKeys().WantExit(1)
 }

@@ -12,6 +12,7 @@
 //	source.go     older versions of keys
 //	plan.go       what happens to each key
 //	undo.go       the transactions
+//	match.go      the same plan for pontoon apply, in a single transaction
 package undo
 
 import (

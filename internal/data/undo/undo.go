@@ -100,11 +100,19 @@ func (v *Version) op() kv.TxnOp {
 	return kv.TxnOp{Op: kv.OpPut, Key: v.Key, Value: v.Value}
 }
 
+// reversesTxn reports whether the plan reverses a single revision that wrote keys, such as a deploy. Its watchers rely
+// on getting all keys together, so they must not see a mix on the way back either.
+func (u *Undo) reversesTxn() bool {
+	change := u.Plan.Change
+	return change != nil && change.FirstRevision == change.LastRevision && change.Written > 0 && !u.Plan.NotAtomic
+}
+
 // flush applies the current transaction, and starts the next one.
 func (u *Undo) flush() error {
 	txn := u.txn
 	txn.CountsOnly = true
-	txn.SeparateRevisions = true // Kubernetes resumes a watch after the revision of the last key that it received
+	// Kubernetes resumes a watch after the revision of the last key that it received.
+	txn.SeparateRevisions = !u.reversesTxn()
 	u.txn = kv.Txn{}
 	u.bytes = 0
 	u.memory = 0

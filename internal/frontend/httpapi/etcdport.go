@@ -33,6 +33,7 @@ import (
 var etcdPortCalls = map[string]struct{ readOnly, allowsGet bool }{
 	"kv":           {},                                // Range, Put, DeleteRange, Snapshot
 	"txn":          {},                                // Txn
+	"apply":        {},                                // Range and Txn
 	"watch":        {},                                // Watch
 	"undo":         {},                                // Range at an older revision, and Txn
 	"changes":      {},                                // Watch from an older revision, and Compact

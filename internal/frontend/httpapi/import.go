@@ -162,18 +162,21 @@ func (im *importer) renewDeadline() {
 	}
 }
 
-// streamed runs a streamed import. Imports never use all slots, because they wait for their clients most of the time
-// while other requests wait for a slot.
 func (im *importer) streamed() error {
-	a := im.c.api
-	most := max(min(maxImports, a.limits.MaxInFlight/2), 1)
-	principal := im.c.req.Principal()
-	if !a.imports.Acquire(principal, most) {
-		return im.c.limitReached(errs.LimitImports, most, "concurrent imports",
+	return im.c.inImportSlot(func() error { return im.inSlot(im.stream) })
+}
+
+// inImportSlot runs a call with a body of any length. Such calls never use all slots for requests, because they wait
+// for their clients most of the time while other requests wait for a slot.
+func (c *Call) inImportSlot(run func() error) error {
+	most := max(min(maxImports, c.api.limits.MaxInFlight/2), 1)
+	principal := c.req.Principal()
+	if !c.api.imports.Acquire(principal, most) {
+		return c.limitReached(errs.LimitImports, most, "concurrent imports",
 			"retry when another import has finished, or on another member")
 	}
-	defer a.imports.Release(principal)
-	return im.inSlot(im.stream)
+	defer c.api.imports.Release(principal)
+	return run()
 }
 
 func (im *importer) stream() error {

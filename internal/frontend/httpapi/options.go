@@ -63,6 +63,8 @@ const (
 	optDryRun
 	optLeased
 	optBase
+	optIfRevision
+	optSkipFolders
 
 	optIfMatch     // If-Match
 	optIfNoneMatch // If-None-Match
@@ -99,6 +101,7 @@ type callOptions struct {
 	progress          time.Duration // zero disables progress messages
 	at                time.Time     // until resolveTime has set the revision
 	base              int64
+	ifRevision        int64
 	change            undo.Range
 
 	check       kv.Precondition // If-Match or If-None-Match; for a read, revision 0 is a missing key
@@ -360,6 +363,9 @@ var queryOptions = map[string]queryOption{
 	"dry_run":   flagOption(optDryRun),
 	"leased":    flagOption(optLeased),
 	"base":      revisionOption(optBase, 1, func(c *Call) *int64 { return &c.opt.base }),
+
+	"if_revision":  revisionOption(optIfRevision, 1, func(c *Call) *int64 { return &c.opt.ifRevision }),
+	"skip_folders": flagOption(optSkipFolders),
 
 	"change": {optChange, "a revision, or a range of revisions such as 17-42", func(c *Call, v string) bool {
 		first, last, isRange := strings.Cut(v, "-")

@@ -163,7 +163,10 @@ func (u *undoCall) apply(txn *kv.Txn) error {
 		return errChangedSincePlan
 	}
 	if changed := res.Txn.Put + res.Txn.Deleted; changed > 0 && u.done.FirstRevision == 0 {
-		u.done.FirstRevision = res.Revision - changed + 1
+		u.done.FirstRevision = res.Revision
+		if txn.SeparateRevisions {
+			u.done.FirstRevision -= changed - 1
+		}
 	}
 	u.done.Put += res.Txn.Put
 	u.done.Deleted += res.Txn.Deleted

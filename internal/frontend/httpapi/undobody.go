@@ -14,31 +14,36 @@ import (
 
 // fromBody returns the selected keys of the backup in the request's body.
 func (u *undoCall) fromBody() undo.Source {
-	c := u.c
 	source := undo.Source(func(visit func(*undo.Version) error) error {
-		// The base keeps replaced values in memory for as long as the client takes to send the body.
-		pin := frontend.NewPin(c.api.backend, &c.api.limits, func() {
-			_ = http.NewResponseController(c.w).SetReadDeadline(time.Unix(1, 0)) // fails only in tests
-		})
-		defer pin.Begin().Release()
-
-		options := backupfile.Options{Limits: u.bodyLimits(), Backup: true, Reserve: c.resizeBody}
-		lines := backupfile.NewReader(&bodyReader{c: c}, options)
-		checkProtection := sync.OnceValue(c.checkProtection)
-		err := lines.Each(func(l backupfile.Line) error {
-			if l.Protected {
-				if err := checkProtection(); err != nil {
-					return err
-				}
-			}
-			return u.VisitIfSelected(&l, visit)
-		})
-		if errors.Is(err, errBodyStopped) {
-			return lines.Incomplete(lineText(lines.LineNumber()) + ": " + err.Error())
-		}
-		return err
+		return u.c.readBackupBody(u.bodyLimits(), func(l *backupfile.Line) error { return u.VisitIfSelected(l, visit) })
 	})
 	return source.InOrder()
+}
+
+// readBackupBody calls visit for each line of the backup in the request's body. The caller compares the lines with a
+// view of the store.
+func (c *Call) readBackupBody(limits backupfile.Limits, visit func(*backupfile.Line) error) error {
+	// The view keeps replaced values in memory for as long as the client takes to send the body.
+	pin := frontend.NewPin(c.api.backend, &c.api.limits, func() {
+		_ = http.NewResponseController(c.w).SetReadDeadline(time.Unix(1, 0)) // fails only in tests
+	})
+	defer pin.Begin().Release()
+
+	options := backupfile.Options{Limits: limits, Backup: true, Reserve: c.resizeBody}
+	lines := backupfile.NewReader(&bodyReader{c: c}, options)
+	checkProtection := sync.OnceValue(c.checkProtection)
+	err := lines.Each(func(l backupfile.Line) error {
+		if l.Protected {
+			if err := checkProtection(); err != nil {
+				return err
+			}
+		}
+		return visit(&l)
+	})
+	if errors.Is(err, errBodyStopped) {
+		return lines.Incomplete(lineText(lines.LineNumber()) + ": " + err.Error())
+	}
+	return err
 }
 
 // bodyLimits returns the limits for the entries in the request's body. The client can send any body, so the limits are

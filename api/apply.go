@@ -1,0 +1,24 @@
+package api
+
+// Applied is the response to POST /v1/apply.
+type Applied struct {
+	// Revision is the revision at which the keys matched the source. In a dry run, it is the revision that the source
+	// was compared with.
+	Revision int64 `json:"revision"`
+	// Changes has all keys that differed, in ascending order. It includes values only in a dry run.
+	Changes []KeyChange `json:"changes"`
+}
+
+// KeyChange is the change of one key in [Applied].
+type KeyChange struct {
+	Before *Entry `json:"before,omitempty"` // nil if the key is created
+	After  *Entry `json:"after,omitempty"`  // nil if the key is deleted
+}
+
+// Key returns the key that changes.
+func (c *KeyChange) Key() string {
+	if c.After != nil {
+		return c.After.Key
+	}
+	return c.Before.Key
+}

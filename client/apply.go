@@ -1,0 +1,87 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"pontoon/api"
+)
+
+// ApplyOptions are the options of [Client.Apply].
+type ApplyOptions struct {
+	// Delete also deletes the keys under the prefix that the export lacks, unless they have a lease.
+	Delete bool
+	// IfRevision, unless it is zero, makes the call fail with [api.CodePreconditionFailed] if a key under the prefix
+	// that has no lease was created, changed or deleted after this revision.
+	IfRevision int64
+	// DryRun only returns the changes, with their values. It needs only the right to read the prefix.
+	DryRun bool
+	// KeysOnly omits the values from the result of a dry run.
+	KeysOnly bool
+	// SkipFolders treats empty keys that end in a slash as folders: those in the export are neither created nor deleted.
+	SkipFolders bool
+	// AllowAnonymous accepts an export from a cluster that required authentication, even if this one does not.
+	AllowAnonymous bool
+}
+
+// applyBufferBytes is the size up to which an export is read before it is sent, so that it can be sent again.
+const applyBufferBytes = 8 << 20
+
+// Apply makes the keys under prefix, which must end in a slash, match an export: at one revision, or not at all. It
+// writes only the keys that differ, which must fit in one transaction. It ignores the export's other keys, and those
+// with a lease. o may be nil.
+//
+// The export can be a backup from [Client.Backup], or lines of [api.Entry] in JSON, followed by an [api.Trailer].
+//
+// Apply does not repeat a request whose outcome is unknown, because a later deploy may have succeeded in the meantime.
+func (c *Client) Apply(ctx context.Context, prefix string, export io.Reader, o *ApplyOptions) (done api.Applied, err error) {
+	if o == nil {
+		o = &ApplyOptions{}
+	}
+	r := request{
+		method:       http.MethodPost,
+		path:         "/v1/apply",
+		query:        o.query(prefix).Encode(),
+		repeatable:   o.DryRun,
+		long:         true,
+		readResponse: decode(&done),
+	}
+	r.body, err = io.ReadAll(io.LimitReader(export, applyBufferBytes))
+	if err != nil {
+		return done, fmt.Errorf("could not read the export: %w", err)
+	}
+	if len(r.body) == applyBufferBytes {
+		r.stream = io.MultiReader(bytes.NewReader(r.body), export)
+		r.repeatable = false
+	}
+
+	if err := c.findAvailableMember(ctx); err != nil {
+		return done, err
+	}
+	err = c.send(ctx, &r)
+	return done, err
+}
+
+func (o *ApplyOptions) query(prefix string) url.Values {
+	q := url.Values{"prefix": {prefix}}
+	for name, on := range map[string]bool{
+		"delete":          o.Delete,
+		"dry_run":         o.DryRun,
+		"keys":            o.KeysOnly,
+		"skip_folders":    o.SkipFolders,
+		"allow_anonymous": o.AllowAnonymous,
+	} {
+		if on {
+			q.Set(name, "true")
+		}
+	}
+	if o.IfRevision != 0 {
+		q.Set("if_revision", strconv.FormatInt(o.IfRevision, 10))
+	}
+	return q
+}

@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"pontoon/api"
+	"pontoon/client"
+	"pontoon/internal/cli/keyfiles"
+	"pontoon/internal/frontend/backup"
+)
+
+// This file contains what apply and diff share: their flags, and how they send a source to a member.
+
+// folderFlag is the --prefix of apply, diff and export.
+type folderFlag struct{ values []string }
+
+func addFolderFlag(c *cobra.Command, usage string) *folderFlag {
+	f := &folderFlag{}
+	c.Flags().StringArrayVar(&f.values, "prefix", nil, usage)
+	return f
+}
+
+// get returns the prefix, or a usage error.
+func (f *folderFlag) get() (string, error) {
+	switch {
+	case len(f.values) != 1 || f.values[0] == "":
+		return "", &exitError{2, "exactly one --prefix is required, such as --prefix prod/"}
+	case !strings.HasSuffix(f.values[0], "/"):
+		return "", &exitError{2, fmt.Sprintf("--prefix must end in a slash, because prod would include production; "+
+			"did you mean %q?", f.values[0]+"/")}
+	}
+	return f.values[0], nil
+}
+
+// matchFlags are the flags of the commands that compare a source with the keys.
+type matchFlags struct {
+	prefix  *folderFlag
+	options client.ApplyOptions
+	backup  sourceFlags
+}
+
+func addMatchFlags(c *cobra.Command) *matchFlags {
+	f := &matchFlags{prefix: addFolderFlag(c, "the keys that start with `P`, which must end in a slash")}
+	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
+	c.Flags().StringVar(&f.backup.identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
+	c.Flags().BoolVar(&f.options.AllowAnonymous, "allow-anonymous", false,
+		"accept an export from a cluster that required authentication, even if this one does not")
+	return f
+}
+
+const sourceHelp = `SOURCE is a directory or a file; - is standard input. In a directory, each file is the value of the key
+that consists of P and the file's path; .git is skipped, and symbolic links are refused. A file is an export or a
+backup of Pontoon, or the output of consul kv export, Consul's ?recurse or etcdctl get -w json. In a file, P selects
+the keys, and keys with a lease are left out.`
+
+// match is a source that is compared with the keys under a prefix.
+type match struct {
+	*call
+	prefix  string
+	options client.ApplyOptions
+	source  keyfiles.Source
+}
+
+// withMatch opens the source in the command's argument, and calls run.
+func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
+	prefix, err := f.prefix.get()
+	if err != nil {
+		return err
+	}
+	m := &match{call: c, prefix: prefix, options: f.options}
+	file, err := m.open(c.args[0], &f.backup)
+	if err != nil {
+		return err
+	}
+	if file != nil {
+		defer file.Close()
+		m.source, err = keyfiles.FromFile(file)
+	}
+	if err != nil {
+		return m.sourceError(err)
+	}
+	m.options.SkipFolders = m.source.HasFolders
+	return run(m)
+}
+
+// open returns the content of a file. For a directory, it sets m.source instead.
+func (m *match) open(name string, from *sourceFlags) (io.ReadCloser, error) {
+	switch {
+	case name == "": // as in a script with an unset variable; it must not mean the working directory
+		return nil, &exitError{2, "SOURCE must not be empty"}
+	case isSavedPlan(name):
+		return nil, &exitError{2, "this file has only the keys of one undo; finish the undo with pontoon restore"}
+	case name != "-" && !backup.InBucket(name):
+		name = filepath.Clean(name) // as CheckPath does
+		if err := keyfiles.CheckPath(name); err != nil {
+			return nil, err
+		}
+		if info, err := os.Stat(name); err == nil && info.IsDir() {
+			m.source = keyfiles.FromDirectory(name, m.prefix)
+			return nil, nil
+		}
+		if name == "-" { // it was ./-
+			return os.Open(name)
+		}
+	}
+	if from.identity == "" && !backup.InBucket(name) && !backup.IsScheduled(name) {
+		return input(m.Command, name)
+	}
+
+	s, err := from.open(m.Command, name)
+	if err != nil {
+		return nil, err
+	}
+	content, err := s.Reader()
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{content, s}, nil
+}
+
+func (m *match) sourceError(err error) error {
+	return fmt.Errorf("%s: %w", oneLine(m.args[0]), err)
+}
+
+// send converts the source to an export while a member reads it, and writes the export to sent too.
+func (m *match) send(o client.ApplyOptions, sent io.Writer) (api.Applied, error) {
+	r, w := io.Pipe()
+	defer r.Close()
+	converted := make(chan error, 1)
+	go func() {
+		err := m.source.WriteExport(io.MultiWriter(sent, w), m.prefix)
+		converted <- err
+		w.CloseWithError(err)
+	}()
+
+	done, err := m.Apply(m.Context(), m.prefix, r, &o)
+	select {
+	case sourceErr := <-converted:
+		if sourceErr != nil { // the export lacks its last line, so it has certainly not been applied
+			return done, m.sourceError(sourceErr)
+		}
+	default: // the member has not needed the rest
+	}
+	return done, err
+}

@@ -1,0 +1,78 @@
+package cli
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/rogpeppe/go-internal/diff"
+	"github.com/spf13/cobra"
+
+	"pontoon/api"
+)
+
+func diffCommand() *cobra.Command {
+	command := &cobra.Command{
+		Use:        "diff SOURCE --prefix P",
+		SuggestFor: []string{"compare", "plan"},
+		Short:      "show what pontoon apply would change, with the values",
+		Long: `Show everything that pontoon apply would change, as a unified diff, and the revision for its --if-revision.
+Binary values are summarized, and control characters are escaped. The exit code is 0 if nothing differs, and 4
+otherwise. The command needs only the right to read P.
+
+` + sourceHelp,
+		Example: "  pontoon diff config --prefix prod/ --delete",
+	}
+	f := addMatchFlags(command)
+	f.options.DryRun = true
+	return clusterCommand(command, 1, 1, func(c *call) error { return c.withMatch(f, (*match).diff) })
+}
+
+func (m *match) diff() error {
+	plan, err := m.send(m.options, io.Discard)
+	if err != nil {
+		return err
+	}
+
+	var b strings.Builder
+	for _, change := range plan.Changes {
+		writeDiff(&b, change)
+	}
+	summary := "No keys differ."
+	if len(plan.Changes) > 0 {
+		summary = countKeys(len(plan.Changes)) + " would change."
+	}
+	fmt.Fprintf(&b, "%s To apply only what you see here, use --if-revision %d\n", summary, plan.Revision)
+	if err := m.print(plan, b.String()); err != nil || len(plan.Changes) == 0 {
+		return err
+	}
+	return &exitError{code: 4}
+}
+
+// writeDiff writes the unified diff of one key.
+func writeDiff(b *strings.Builder, change api.KeyChange) {
+	oldName, oldText := diffSide(change.Before)
+	newName, newText := diffSide(change.After)
+	fmt.Fprintf(b, "--- %s\n+++ %s\n", oldName, newName)
+
+	_, hunks, _ := strings.Cut(string(diff.Diff("", oldText, "", newText)), "+++ \n")
+	for line := range strings.Lines(hunks) {
+		b.WriteString(escapeUnprintable(strings.TrimSuffix(line, "\n")) + "\n")
+	}
+}
+
+// diffSide returns the name and the text of one side of a diff. e is nil if the key does not exist there.
+func diffSide(e *api.Entry) (name string, text []byte) {
+	switch {
+	case e == nil:
+		return "/dev/null", nil
+	case utf8.Valid(e.Value) && bytes.IndexByte(e.Value, 0) < 0:
+		return printableKey(e.Key), e.Value
+	}
+	// The mark in the header tells the summary from a text that imitates it.
+	summary := fmt.Appendf(nil, "binary value of %d bytes, SHA-256 %x\n", len(e.Value), sha256.Sum256(e.Value))
+	return printableKey(e.Key) + "\t(binary)", summary
+}

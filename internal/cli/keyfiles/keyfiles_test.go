@@ -1,0 +1,170 @@
+package keyfiles
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"pontoon/api"
+)
+
+// keysOf returns KEY=VALUE for the keys under p/, in order, or the error.
+func keysOf(s Source, err error) string {
+	var pairs []string
+	if err == nil {
+		_, err = s.under("p/", func(e *api.Entry) error {
+			pairs = append(pairs, e.Key+"="+string(e.Value))
+			return nil
+		})
+	}
+	if err != nil {
+		return "error: " + err.Error()
+	}
+	slices.Sort(pairs)
+	return strings.Join(pairs, " ")
+}
+
+func TestFormats(t *testing.T) {
+	const (
+		consul = "[\n\t{\n\t\t\"key\": \"p/a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"MQ==\"\n\t}\n]\n"
+		etcd   = `{"header":{"cluster_id":14841639068965178418},"kvs":[{"key":"cC9h","value":"MQ=="},{"key":"cC9i"},` +
+			`{"key":"cC9j","value":"MQ==","lease":7587883208442154757}],"count":3}` + "\n"
+		export = `{"key":"p/a","value":"1"}` + "\n" + `{"key":"p/b","value":"1","ttl":"1m"}` + "\n"
+	)
+	for text, want := range map[string]string{
+		consul: "^p/a=1$",
+		etcd:   "^p/a=1 p/b=$",
+		export + `{"end":true,"items":2,"revision":3}`:                                          "^p/a=1$",
+		`[{"Key":"p/a","Value":null,"LockIndex":0},{"Key":"p/b","Value":"MQ==","Session":"9"}]`: "^p/a=$",
+
+		"":                     "is empty",
+		"port: 80":             "not an export",
+		`{"port": 80}`:         "not an export",
+		"[]":                   "no key",
+		`["p/a"]`:              "not the output of consul",
+		`[{"key":"p/a"}]`:      "needs a key, and a value",
+		export:                 "without its `end` line",
+		consul[:len(consul)-2]: "incomplete",
+		consul + consul:        "more data",
+		etcd[:len(etcd)-2]:     "incomplete",
+		etcd + etcd:            "more data",
+
+		`[{"key":"p/","value":""}]`:                                "no key",
+		`[{"key":"q/a","value":""}]`:                               `only keys such as "q/a"`,
+		`[{"key":"p/a","value":"on!"}]`:                            "base64",
+		"[{\"key\":\"p/\xff\",\"value\":\"\"}]":                    "UTF-8",
+		`{"header":{},"kvs":[{"key":"cC9h"}],"count":1}`:           "--keys-only",
+		`{"kvs":[{"key":"cC9h","value":"MQ=="}],"more":true}`:      "--limit",
+		strings.Replace(etcd, `"count":3`, `"count":4`, 1):         "--limit",
+		`{"key":"p/a","delete":true,"replaces":2}` + "\n" + export: "deletes a key",
+	} {
+		for _, text := range []string{text, "\ufeff" + strings.ReplaceAll(text, "\n", "\r\n")} {
+			if got := keysOf(FromFile(strings.NewReader(text))); !regexp.MustCompile(want).MatchString(got) {
+				t.Errorf("%q: got %q, want %q", text, got, want)
+			}
+		}
+	}
+}
+
+type endless struct{}
+
+func (endless) Read(p []byte) (int, error) {
+	for i := range p {
+		p[i] = 'A'
+	}
+	return len(p), nil
+}
+
+func TestEndlessValue(t *testing.T) {
+	for _, start := range []string{`[{"key":"p/a","value":"`, `{"key":"p/a","value":"`} {
+		got := keysOf(FromFile(io.MultiReader(strings.NewReader(start), endless{})))
+		if !strings.Contains(got, errEntryTooLarge.Error()) {
+			t.Errorf("%s…: got %q, want %q", start, got, errEntryTooLarge)
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestLinks(t *testing.T) {
+	t.Chdir(t.TempDir())
+	must(t, os.MkdirAll("real/config/.git", 0o700))
+	must(t, os.WriteFile("real/config/a", []byte("1"), 0o600))
+	must(t, os.Symlink("real", "link"))
+	must(t, os.Symlink("../a", "real/config/.git/ignored"))
+	workDir, err := os.Getwd()
+	must(t, err)
+	for name, want := range map[string]bool{
+		".": false, "real/config/": false, workDir + "/real": false,
+		"link": true, "link/": true, "link/.": true, "link/config": true, workDir + "/link/config/a": true,
+	} {
+		if err := CheckPath(name); errors.Is(err, errLink) != want || (err != nil) != want {
+			t.Errorf("CheckPath(%q) = %v, want an error about a link: %t", name, err, want)
+		}
+	}
+
+	if got, want := keysOf(FromDirectory("real", "p/"), nil), "p/= p/config/= p/config/a=1"; got != want {
+		t.Errorf("the directory has %q, want %q", got, want)
+	}
+	must(t, os.Symlink("a", "real/config/b"))
+	if got, want := keysOf(FromDirectory("real", "p/"), nil), `"config/b" is a symbolic link`; !strings.Contains(got, want) {
+		t.Errorf("the directory has %q, want %q", got, want)
+	}
+}
+
+func sourceOf(keys ...string) Source {
+	return Source{each: func(visit visitor) (int64, error) {
+		for _, key := range keys {
+			if err := visit(&api.Entry{Key: key, Value: []byte("v")}); err != nil {
+				return 0, err
+			}
+		}
+		return 1, nil
+	}}
+}
+
+func TestKeysThatCannotBeFiles(t *testing.T) {
+	for _, name := range []string{
+		"", "..", "../x", "d/../../x", ".", "./x", "/x", "d//x", "x/", ".git/config", "d/.GIT", "a/b", "a", "x\x00",
+		strings.Repeat("x", 300),
+	} {
+		parent := t.TempDir()
+		for _, dir := range []string{filepath.Join(parent, "new"), parent} {
+			_, err := sourceOf("p/a", "p/d/e", "p/"+name).WriteDirectory(t.Context(), dir, "p/")
+			if want := fmt.Sprintf("%q", "p/"+name); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("the error is %v, want one that names %s", err, want)
+			}
+			if left, err := os.ReadDir(parent); err != nil || len(left) > 0 {
+				t.Errorf("%q: the export has left %v behind: %v", name, left, err)
+			}
+		}
+	}
+}
+
+func TestExportIsPrivateAndOverwritesNothing(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "new")
+	_, err := sourceOf("p/d/e").WriteDirectory(t.Context(), dir, "p/")
+	must(t, err)
+	if _, err := sourceOf("p/x").WriteDirectory(t.Context(), dir, "p/"); err == nil {
+		t.Error("a second export into the directory has succeeded")
+	}
+	for name, want := range map[string]fs.FileMode{".": 0o700, "d": 0o700, "d/e": 0o600} {
+		info, err := os.Stat(filepath.Join(dir, name))
+		must(t, err)
+		if got := info.Mode().Perm(); got != want {
+			t.Errorf("%s has the mode %v, want %v", name, got, want)
+		}
+	}
+}

@@ -1,0 +1,148 @@
+// Package keyfiles reads and writes the files of pontoon apply, diff and export. It holds one key in memory at a time.
+//
+//	source.go     exports of Pontoon, and how the format of a file is recognized
+//	foreign.go    the output of Consul and etcdctl
+//	directory.go  directories with one file for each key
+package keyfiles
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/textfile"
+	"pontoon/internal/data/backupfile"
+	"pontoon/internal/data/undo"
+)
+
+// Source is a set of keys without leases. It can be read only once.
+type Source struct {
+	// HasFolders is set if the empty keys that end in a slash are not data; see client.ApplyOptions.SkipFolders.
+	HasFolders bool
+
+	// each calls visit for each key until visit fails. It returns the revision of the keys, or zero if it is unknown.
+	each func(visit visitor) (revision int64, err error)
+}
+
+// visitor receives an entry that is valid only during the call.
+type visitor func(*api.Entry) error
+
+// ErrNoKeys means that a source has no key under the prefix.
+var ErrNoKeys = errors.New("found no key without a lease")
+
+// maxEntryBytes limits the text of one key in a file. It is enough for kv.MaxValueSize in base64.
+const maxEntryBytes = 56 << 20
+
+var errEntryTooLarge = errors.New("an entry is far larger than a value can be")
+
+var (
+	consulStart = regexp.MustCompile(`^\s*\[`)
+	etcdStart   = regexp.MustCompile(`^\s*\{\s*"(header|kvs|more|count)"`)
+	exportStart = regexp.MustCompile(`^\s*\{`)
+
+	errUnknownFormat = errors.New("the file is not an export of Pontoon, nor the output of consul kv export or " +
+		"etcdctl get -w json\nfor files that are values, name their directory; " +
+		"decompress a compressed backup first; for an encrypted one, add --identity")
+)
+
+// FromFile returns the keys in a file of any supported format.
+func FromFile(file io.Reader) (Source, error) {
+	text := bufio.NewReader(textfile.NewReader(file))
+	start, err := text.Peek(1024)
+	switch {
+	case err != nil && err != io.EOF:
+		return Source{}, err
+	case strings.TrimSpace(string(start)) == "":
+		return Source{}, errors.New("the file is empty")
+	case consulStart.Match(start):
+		return fromConsul(text), nil
+	case etcdStart.Match(start):
+		return fromEtcd(text), nil
+	case exportStart.Match(start):
+		return FromExport(text), nil
+	}
+	return Source{}, errUnknownFormat
+}
+
+// FromExport returns the keys in an export or a backup of Pontoon.
+func FromExport(export io.Reader) Source {
+	buffered := 0
+	limitLine := func(n int) error {
+		buffered += n
+		if buffered > maxEntryBytes {
+			return errEntryTooLarge
+		}
+		return nil
+	}
+	return Source{each: func(visit visitor) (int64, error) {
+		lines := backupfile.NewReader(export, backupfile.Options{Limits: backupfile.StoredLimits, Backup: true, Reserve: limitLine})
+		err := lines.Each(func(l backupfile.Line) error {
+			switch {
+			case l.Delete:
+				return fmt.Errorf("line %d deletes a key, so the file is not an export", lines.LineNumber())
+			case l.Key == "" || l.Leased():
+				return nil
+			}
+			return visit(&api.Entry{Key: l.Key, Value: l.Value, ModRevision: l.ModRevision, Protected: l.Protected})
+		})
+		if errors.Is(err, backupfile.ErrNotExport) {
+			err = errUnknownFormat
+		}
+		return lines.Totals().Revision, err
+	}}
+}
+
+// under is like each, but selects the keys under a prefix. It fails with ErrNoKeys if there are none.
+func (s Source) under(prefix string, visit visitor) (revision int64, err error) {
+	found := false
+	other := "" // an example of a key that is not selected
+	revision, err = s.each(func(e *api.Entry) error {
+		if !strings.HasPrefix(e.Key, prefix) {
+			other = e.Key
+			return nil
+		}
+		isFolder := s.HasFolders && undo.IsFolder(e.Key, e.Value)
+		found = found || !isFolder
+		return visit(e)
+	})
+	switch {
+	case err != nil || found:
+		return revision, err
+	case other != "":
+		return 0, fmt.Errorf("%w under %s, only keys such as %s\nin a file, --prefix selects keys and does not rename them",
+			ErrNoKeys, errs.Quote(prefix), errs.Quote(other))
+	}
+	return 0, fmt.Errorf("%w under %s", ErrNoKeys, errs.Quote(prefix))
+}
+
+// WriteExport writes the keys under a prefix to w. After an error, the export lacks its last line, so it cannot be
+// mistaken for a complete one.
+func (s Source) WriteExport(w io.Writer, prefix string) error {
+	out := bufio.NewWriterSize(w, backupfile.BufferSize)
+	spill := func(b []byte) []byte {
+		_, _ = out.Write(b) // out keeps the error
+		return b[:0]
+	}
+
+	var line []byte
+	var items int64
+	revision, err := s.under(prefix, func(e *api.Entry) error {
+		if e.Value == nil {
+			e.Value = []byte{} // nil would omit the field
+		}
+		items++
+		line = append(e.StreamJSON(line[:0], spill), '\n')
+		_, err := out.Write(line)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	spill(backupfile.AppendTrailer(nil, api.Trailer{End: true, Items: items, Revision: revision}))
+	return out.Flush()
+}

@@ -1,0 +1,196 @@
+package httpapi
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/backupfile"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/kvjson"
+	"pontoon/internal/data/undo"
+	"pontoon/internal/frontend"
+)
+
+// applyCall is a request for /v1/apply, which makes the keys under a prefix match the export in its body. It plans at
+// the current revision, and proposes the changes with a guard (see kv.Guard). If another client has interfered, it
+// plans again.
+type applyCall struct {
+	undo.Match
+	c       *Call
+	timeout time.Duration // for each wait on the store
+}
+
+const (
+	maxApplyAttempts = 20
+	// strictApplyAttempts fail after any change under the prefix, so that the response is exact, and a deploy that
+	// another one has just completed writes nothing. Later attempts tolerate the changes that cannot affect the outcome.
+	strictApplyAttempts = 2
+	applyPause          = 10 * time.Millisecond // the longest pause grows by this much with each attempt
+)
+
+// serveApply serves POST /v1/apply.
+func (c *Call) serveApply() error {
+	if !strings.HasSuffix(c.opt.prefix, "/") {
+		return badRequest("query option prefix is required, and must end in a slash; otherwise, prod would include production")
+	}
+	if err := c.req.CheckRead(c.opt.span); err != nil {
+		return err
+	}
+	if !c.opt.isOn(optDryRun) {
+		if err := c.req.CheckCanWrite(); err != nil {
+			return err
+		}
+	}
+
+	a := &applyCall{c: c, timeout: c.req.Deadline.Sub(c.start)}
+	a.Match = undo.Match{
+		Prefix:        c.opt.prefix,
+		Delete:        c.opt.isOn(optDelete),
+		SkipFolders:   c.opt.isOn(optSkipFolders),
+		IfRevision:    c.opt.ifRevision,
+		MaxKeyBytes:   c.api.limits.MaxKeyBytes,
+		MaxValueBytes: c.api.limits.MaxValueBytes,
+		MaxBytes:      c.api.limits.MaxTxnBytes,
+		Stop:          c.checkProgress,
+		Reserve:       c.reserveBody,
+	}
+	return c.inImportSlot(func() error {
+		if err := a.readSource(); err != nil {
+			a.abandonBody()
+			return err
+		}
+		revision, changes, err := a.run()
+		if err != nil {
+			return err
+		}
+		a.respond(revision, changes)
+		return nil
+	})
+}
+
+// current returns a clone of the current state.
+func (a *applyCall) current() (view *kv.View, err error) {
+	a.renewDeadline()
+	err = a.c.req.Read(func(ctx context.Context) error {
+		return a.c.api.backend.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+			view = v
+			return nil
+		})
+	})
+	return view, err
+}
+
+func (a *applyCall) renewDeadline() {
+	if !a.c.opt.has(optTimeout) {
+		a.c.req.Deadline = time.Now().Add(a.timeout)
+	}
+}
+
+func (a *applyCall) readSource() error {
+	store, err := a.current()
+	if err != nil {
+		return err
+	}
+	store = store.WithoutHistory()
+	err = a.c.readBackupBody(backupfile.StoredLimits, func(l *backupfile.Line) error {
+		switch {
+		case l.Delete: // a saved plan has only some keys, so all others would be deleted
+			return badRequest("the source deletes " + errs.Quote(l.Key) + ", so it is not an export")
+		case !strings.HasPrefix(l.Key, a.Prefix), l.Leased():
+			return nil
+		}
+		return a.Add(l.Key, l.Value, store)
+	})
+	if err != nil {
+		return err
+	}
+	return a.End()
+}
+
+// abandonBody keeps an error from waiting for the rest of a body that may have gigabytes (see Call.drain).
+func (a *applyCall) abandonBody() {
+	if c := a.c; c.bodyPending && c.bodyBegun {
+		c.setReadDeadline(time.Now().Add(drainTime))
+		_, _ = io.Copy(io.Discard, c.r.Body) // the request has already failed
+		c.bodyPending = false
+	}
+}
+
+// run returns the changes, and the revision at which the keys matched the source or, in a dry run, were compared.
+func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
+	c := a.c
+	for attempt := 1; attempt <= maxApplyAttempts; attempt++ {
+		base, err := a.current()
+		if err != nil {
+			return 0, nil, err
+		}
+		d, err := a.Plan(base)
+		if err != nil {
+			return 0, nil, err
+		}
+		if len(d.Changes) == 0 || c.opt.isOn(optDryRun) {
+			return base.Revision(), d.Changes, c.req.StillAllowed()
+		}
+
+		d.Guard.Strict = d.Guard.Strict || attempt <= strictApplyAttempts
+		a.renewDeadline()
+		res, err := c.execute(d.Command())
+		switch {
+		case res.Refused == kv.RefusedCondition:
+		case err != nil:
+			return 0, nil, err
+		case res.Txn.Put+res.Txn.Deleted == 0: // others have deleted the keys, so the revision is not from this request
+			return res.Revision, nil, nil
+		default:
+			return res.Revision, d.Changes, nil
+		}
+		if wait.Sleep(c.req.Context, rand.N(time.Duration(attempt)*applyPause)) != nil {
+			break
+		}
+	}
+	return 0, nil, &errs.Error{
+		Err:    errs.Precondition,
+		Detail: "other clients keep changing keys under " + errs.Quote(a.Prefix) + "; nothing was applied",
+		Hint:   "find them with pontoon history, and give their keys a TTL or another prefix",
+	}
+}
+
+// respond sends an api.Applied.
+func (a *applyCall) respond(revision int64, changes []undo.Change) {
+	keysOnly := !a.c.opt.isOn(optDryRun) || a.c.opt.isOn(optKeys)
+	written := revision
+	if a.c.opt.isOn(optDryRun) {
+		written++ // if the changes were applied now
+	}
+
+	a.c.setRevision(revision)
+	p := a.c.startPieces(headerJSON)
+	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"changes":[`, revision)
+	p.elements(len(changes), func(i int) {
+		change := &changes[i]
+		separator := "{"
+		if change.Before.Exists() {
+			p.buf = append(p.buf, `{"before":`...)
+			p.entry(new(kvjson.ListEntry(&change.Before, keysOnly)))
+			separator = ","
+		}
+		if change.After.Exists {
+			after := api.Entry{Key: change.After.Key, ModRevision: written}
+			if !keysOnly {
+				after.Value = append([]byte{}, change.After.Value...) // nil would omit the field
+			}
+			p.buf = append(p.buf, separator+`"after":`...)
+			p.entry(&after)
+		}
+		p.buf = append(p.buf, '}')
+	})
+	p.buf = append(p.buf, "]}\n"...)
+	p.done()
+}
