@@ -544,6 +544,9 @@ func TestLeakWithUsers(t *testing.T) {
 			s.do(`app --user "web:$password" put web/greeting hello # → OK`)
 			s.do("etcdctl user delete web")
 			s.do(strings.ReplaceAll(steps[1], "kube-apiserver-etcd-client", "web"))
+			s.do("app put /registry/k v # → rejected")
+			time.Sleep(time.Second) // a certificate's validity begins at a whole second, which must be after the deletion
+			s.do("certify -subj /CN=web -keyout member.key -out member.pem -CA own.pem -CAkey own.key")
 			s.do("app put /registry/k v # → OK")
 		})
 	}
