@@ -19,13 +19,18 @@ import (
 // All watchers of a term share one message, so m events under a prefix with n watchers cost m+n steps, not m·n. Two
 // kinds of watchers need a message of their own, which costs up to m steps each: those with several matching terms,
 // and those that want only puts or only deletes if the revision has both.
+//
+// A watcher with a single term that wants all its events is a plain one. The term collects the messages of a run of
+// revisions, and each plain watcher gets them at once. So r revisions for n such watchers take n locks, not r·n.
 
 // term is a key, a prefix or a span, with its watchers.
 type term struct {
-	kind     termKind
-	keys     record.Span // all keys that match
-	id       record.Span // in index.terms: like keys, but a key or prefix has only Start
-	watchers map[*Watcher]bool
+	kind termKind
+	keys record.Span // all keys that match
+	id   record.Span // in index.terms: like keys, but a key or prefix has only Start
+	// These are nil until they are needed, because most terms have a single watcher.
+	plain, others map[*Watcher]bool
+	pending       []Message // for the plain watchers, until the end of the run
 
 	// The following fields are used while a revision is published: the range of matching events, and the message that
 	// the watchers share. A message without events has not been created yet.
@@ -67,6 +72,7 @@ type index struct {
 	events   []history.Event
 	touched  []*term
 	watchers []*Watcher
+	pending  []*term // those with pending messages
 }
 
 // add adds w to each term of f.
@@ -79,13 +85,14 @@ func (x *index) add(w *Watcher, f *Filter) {
 		}
 	}
 	x.all[w] = true
+	plain := len(f.Spans) == 1 && !f.NoPuts && !f.NoDeletes
 	for _, s := range f.Spans {
-		x.join(w, s)
+		x.join(w, s, plain)
 	}
 }
 
 // join adds w to the term for these keys.
-func (x *index) join(w *Watcher, keys record.Span) {
+func (x *index) join(w *Watcher, keys record.Span, plain bool) {
 	kind := termSpan
 	id := keys
 	switch keys { // spans cost more, so use a key or a prefix if it means the same
@@ -99,12 +106,19 @@ func (x *index) join(w *Watcher, keys record.Span) {
 
 	t := x.terms[kind][id]
 	if t == nil {
-		t = &term{kind: kind, keys: keys, id: id, watchers: map[*Watcher]bool{}}
+		t = &term{kind: kind, keys: keys, id: id}
 		x.terms[kind][id] = t
 		x.addStem(t)
 	}
-	if !t.watchers[w] {
-		t.watchers[w] = true
+	watchers := &t.others
+	if plain {
+		watchers = &t.plain
+	}
+	if *watchers == nil {
+		*watchers = map[*Watcher]bool{}
+	}
+	if !(*watchers)[w] {
+		(*watchers)[w] = true
 		w.terms = append(w.terms, t)
 	}
 }
@@ -143,8 +157,9 @@ func (x *index) removeStem(t *term) {
 // remove removes w from all its terms, and terms that have no watchers left.
 func (x *index) remove(w *Watcher) {
 	for _, t := range w.terms {
-		delete(t.watchers, w)
-		if len(t.watchers) == 0 {
+		delete(t.plain, w)
+		delete(t.others, w)
+		if len(t.plain)+len(t.others) == 0 {
 			delete(x.terms[t.kind], t.id)
 			x.removeStem(t)
 		}
@@ -153,8 +168,9 @@ func (x *index) remove(w *Watcher) {
 	delete(x.all, w)
 }
 
-// match returns the watchers with a term that matches at least one event. Call reset afterwards.
-func (x *index) match(events []history.Event) []*Watcher {
+// match finds the terms that match at least one event of a revision. It keeps the messages of their plain watchers for
+// enqueuePending, and returns their other watchers. Call reset afterwards.
+func (x *index) match(revision int64, events []history.Event) []*Watcher {
 	if len(x.all) == 0 {
 		return nil
 	}
@@ -177,7 +193,13 @@ func (x *index) match(events []history.Event) []*Watcher {
 	}
 
 	for _, t := range x.touched {
-		for w := range t.watchers {
+		if len(t.plain) > 0 {
+			if len(t.pending) == 0 {
+				x.pending = append(x.pending, t)
+			}
+			t.pending = append(t.pending, x.sharedMessage(t, revision))
+		}
+		for w := range t.others {
 			if len(w.matched) == 0 {
 				x.watchers = append(x.watchers, w)
 			}
@@ -185,6 +207,24 @@ func (x *index) match(events []history.Event) []*Watcher {
 		}
 	}
 	return x.watchers
+}
+
+// enqueuePending queues the messages that match has kept, and appends the watchers whose queues were full to dropped.
+func (x *index) enqueuePending(dropped []*Watcher) []*Watcher {
+	for _, t := range x.pending {
+		for w := range t.plain {
+			if !w.enqueue(t.pending...) {
+				dropped = append(dropped, w)
+			}
+			for i := range t.pending {
+				t.pending[i].copied = 0 // the other watchers share the copy
+			}
+		}
+		t.pending = nil
+	}
+	clear(x.pending)
+	x.pending = x.pending[:0]
+	return dropped
 }
 
 // touchSpans finds the matching events for each span with this stem.
@@ -212,16 +252,21 @@ func (x *index) touch(t *term, from, to int) {
 	t.to = to
 }
 
+// sharedMessage returns the message with all events that match t.
+func (x *index) sharedMessage(t *term, revision int64) Message {
+	if t.message.events == nil {
+		t.message = x.newMessage(revision, x.eventRange(t.from, t.to))
+	}
+	m := t.message
+	t.message.copied = 0 // the other watchers share the copy
+	return m
+}
+
 // messageFor returns the message for w. It may have no events.
 func (x *index) messageFor(w *Watcher, revision int64) Message {
 	var m Message
 	if len(w.matched) == 1 {
-		t := w.matched[0]
-		if t.message.events == nil {
-			t.message = x.newMessage(revision, x.eventRange(t.from, t.to))
-		}
-		m = t.message
-		t.message.copied = 0 // the other watchers share the copy
+		m = x.sharedMessage(w.matched[0], revision)
 	} else {
 		var events []history.Event
 		for i := range x.events {

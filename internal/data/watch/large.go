@@ -77,9 +77,7 @@ func (h *Hub) publishLarge(c history.Changes) {
 	}
 	puts, deletes := c.Split()
 
-	h.mu.Lock()
-	if h.mu.closed || revision <= h.Published() {
-		h.mu.Unlock()
+	if !h.begin(revision) {
 		return
 	}
 

@@ -113,11 +113,11 @@ func TestWatchEmptiesQueue(t *testing.T) {
 // A watch gets each revision in its own message, whose header has that revision, unless too many are waiting.
 func TestOneRevisionPerMessage(t *testing.T) {
 	for name, tt := range map[string]struct {
-		puts, valueBytes, merged int
+		puts, valueBytes, perMessage int
 	}{
-		"as many as may wait":           {puts: 128},
-		"one more":                      {puts: 129, merged: queuedPerTurn},
-		"more bytes than a queue holds": {puts: 60, valueBytes: 60 << 10},
+		"as many as may wait":           {puts: 128, perMessage: 1},
+		"one more":                      {puts: 129, perMessage: maxMerged},
+		"more bytes than a queue holds": {puts: 60, valueBytes: 60 << 10, perMessage: 1},
 	} {
 		n := serve(t)
 		w := n.steppedWatch(directCall(t), t)
@@ -130,7 +130,7 @@ func TestOneRevisionPerMessage(t *testing.T) {
 			n.put(t, "a", value, "unwatched", "")
 			revision := 2 + 2*i
 			merged += fmt.Sprintf(" put a=:%d", revision)
-			if i+1 >= tt.merged {
+			if (i+1)%tt.perMessage == 0 || i+1 == tt.puts {
 				want = append(want, fmt.Sprintf("0@%d%s", revision, merged))
 				merged = ""
 			}
@@ -161,7 +161,7 @@ func TestProgressAfterWaitingEvents(t *testing.T) {
 	n := serve(t)
 	w := n.steppedWatch(directCall(t), t)
 	w.open(`key: "a"`)
-	for range maxUnmerged {
+	for range maxWatchLag {
 		n.put(t, "a", "")
 	}
 	w.request("progress_request {}")
