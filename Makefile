@@ -19,7 +19,7 @@ MAINTAINER ?=
 export MAINTAINER
 
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
-.PHONY: prepare-release release release-data generate pictures module-path compare clients helm docker
+.PHONY: prepare-release release release-data generate pictures module-path compare compare-features clients helm docker
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
@@ -109,6 +109,13 @@ etcd: ## run the tests that were written for etcd: SUITE=differences, for exampl
 
 compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 30 minutes; RUN selects tests
 	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
+	$(if $(RUN),,$(MAKE) compare-features)
+
+compare-features: ## the last part of compare: time each feature beside etcd; FEATURES='-only leases' selects some
+	go build -C tests/etcd -o '$(CURDIR)/build/compare/etcd' go.etcd.io/etcd/server/v3
+	go build -C tests/etcd -o '$(CURDIR)/build/compare/' go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3 ./sweep
+	go build -o build/compare/ .
+	build/compare/sweep -etcd build/compare/etcd -pontoon build/compare/pontoon $(FEATURES)
 
 ci: ## everything a commit has to pass
 	./.ci/run
