@@ -214,7 +214,7 @@ func peerPort(t *testing.T, n *testNode) (url string) {
 	t.Helper()
 	tr := transport.New(transport.Config{
 		ID: types.ID(n.id), ClusterID: types.ID(n.node.Table().ClusterID), URL: testURL(n.id),
-		Node: n.node, Log: zap.NewNop(),
+		Format: storage.CurrentFormat, Node: n.node, Log: zap.NewNop(),
 	})
 	s := &server{cfg: config.Config{ListenPeer: "127.0.0.1:0"}, peerConns: 64, node: n.node, store: n.store, tr: tr}
 	must(t, s.listenPeers())
