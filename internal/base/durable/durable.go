@@ -4,6 +4,7 @@
 package durable
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -35,7 +36,14 @@ func WriteFile(name string, data []byte) error {
 // CreateTemp creates a temporary file for name that only this user can read. It has a random name, so that another user
 // who can write to the directory cannot create it first.
 func CreateTemp(name string) (*os.File, error) {
-	return os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".part-")
+	return os.CreateTemp(dirOf(name), filepath.Base(name)+".part-")
+}
+
+// dirOf returns the directory of a file, with a final separator. Unlike filepath.Dir, it keeps "link/..", which is the
+// parent of the link's target.
+func dirOf(name string) string {
+	dir, _ := filepath.Split(name)
+	return cmp.Or(dir, "./")
 }
 
 // Discard closes and deletes a temporary file.
@@ -85,7 +93,7 @@ func renameExclusive(from, to string) error {
 // SyncName makes the name of a file or directory durable. If this process has no access to the parent directory, or the
 // file system does not support syncing directories, SyncName syncs all file systems instead.
 func SyncName(path string) error {
-	dir, err := os.Open(filepath.Dir(path))
+	dir, err := os.Open(dirOf(path))
 	if err == nil {
 		err = errors.Join(dir.Sync(), dir.Close())
 	}

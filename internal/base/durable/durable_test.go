@@ -103,9 +103,15 @@ func TestFollowLinks(t *testing.T) {
 		"dangling":   "disk/new",
 		"backups/up": "disk/file",
 		"through":    "disk/file",
+
+		"backups/../backups/new": "disk/backups/new",
+		"backups/../../disk/new": "disk/new",
 	} {
-		if got, err := FollowLinks(name); err != nil || got != want {
-			t.Errorf("FollowLinks(%q) returned %q, %v; want %q", name, got, err, want)
+		target, err := FollowLinks(name)
+		must(t, err)
+		must(t, WriteFile(target, []byte(name)))
+		if got := content(t, want); got != name {
+			t.Errorf("after a write to %s, %s contains %q, want %q", name, want, got, name)
 		}
 	}
 	if got, err := FollowLinks("loop"); err == nil {

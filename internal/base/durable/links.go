@@ -1,7 +1,6 @@
 package durable
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -26,33 +25,17 @@ func FollowLinks(name string) (string, error) {
 		if info.Mode().Type() != fs.ModeSymlink {
 			return name, nil
 		}
-		name, err = readLink(name, info)
+		if err := checkLinkOwner(dirOf(name), info); err != nil {
+			return "", err
+		}
+		target, err := os.Readlink(name)
 		if err != nil {
 			return "", err
 		}
+		if !filepath.IsAbs(target) {
+			target = dirOf(name) + target
+		}
+		name = target
 	}
 	return "", fmt.Errorf("%s: too many levels of symbolic links", name)
-}
-
-// readLink returns the path of a link's target. It avoids filepath.Dir and Join until the directories are resolved,
-// because these functions remove "link/.." instead of following it.
-func readLink(name string, info fs.FileInfo) (string, error) {
-	dir, _ := filepath.Split(name)
-	if err := checkLinkOwner(cmp.Or(dir, "."), info); err != nil {
-		return "", err
-	}
-	target, err := os.Readlink(name)
-	if err != nil {
-		return "", err
-	}
-	if !filepath.IsAbs(target) {
-		target = dir + target
-	}
-
-	dir, base := filepath.Split(target)
-	dir, err = filepath.EvalSymlinks(cmp.Or(dir, "."))
-	if err != nil {
-		return "", err
-	}
-	return filepath.Join(dir, base), nil
 }
