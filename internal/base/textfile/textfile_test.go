@@ -1,6 +1,7 @@
 package textfile
 
 import (
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -18,6 +19,8 @@ func TestEncodings(t *testing.T) {
 		{"UTF-16LE", "\xff\xfe\xfc\x00\x3d\xd8\xa3\xde", "ü🚣"},
 		{"UTF-16BE", "\xfe\xff\x00\xfc\xd8\x3d\xde\xa3", "ü🚣"},
 		{"UTF-16 that grows", "\xff\xfe" + strings.Repeat("\x71\x67", 5000), strings.Repeat("東", 5000)},
+		{"UTF-16 with only a mark", "\xff\xfe", ""},
+		{"UTF-16 with a replacement character", "\xff\xfe\xfd\xff", "\ufffd"},
 		{"invalid UTF-8", "Z\xfcrich", "Z\xfcrich"},
 		{"invalid UTF-8 after a mark", "\ufeffZ\xfcrich", "Z\xfcrich"},
 	} {
@@ -34,5 +37,23 @@ func TestEncodings(t *testing.T) {
 				t.Errorf("NewReader returned %q, %v; want %q", got, err, tt.want)
 			}
 		})
+	}
+}
+
+// The text before the invalid character is returned, so that a parser can name the line.
+func TestInvalidUTF16(t *testing.T) {
+	for name, saved := range map[string]string{
+		"high surrogate":            "\xff\xfea\x00\x3d\xd8b\x00",
+		"high surrogate at the end": "\xff\xfea\x00\x3d\xd8",
+		"low surrogates":            "\xfe\xff\x00a\xde\xa3\xde\xa3",
+		"odd length":                "\xff\xfea\x00\n",
+	} {
+		if got, err := Decode([]byte(saved)); !errors.Is(err, ErrInvalidUTF16) {
+			t.Errorf("%s: Decode returned %q, %v; want %v", name, got, err, ErrInvalidUTF16)
+		}
+		got, err := io.ReadAll(NewReader(iotest.OneByteReader(strings.NewReader(saved))))
+		if string(got) != "a" || !errors.Is(err, ErrInvalidUTF16) {
+			t.Errorf("%s: NewReader returned %q, %v; want %q, %v", name, got, err, "a", ErrInvalidUTF16)
+		}
 	}
 }

@@ -133,10 +133,13 @@ func (c *Call) readText(limit int64) ([]byte, error) {
 		return nil, err
 	}
 	text, err := textfile.Decode(*buf) // it takes the place of the buffer, whose memory stays reserved
+	if err != nil {
+		return nil, badRequest(err.Error())
+	}
 	if int64(len(text)) > limit {
 		return nil, c.bodyTooLarge(limit)
 	}
-	return text, err
+	return text, nil
 }
 
 // growBody returns a larger copy of buf. Its one extra byte lets a read detect the end of the body, or that the body is

@@ -48,11 +48,12 @@ func TestUnreadableBodies(t *testing.T) {
 	h, _ := newReferenceAPI(t, limits)
 	for _, x := range []struct{ name, body, want string }{
 		{"UTF-16 without a mark", inUTF16(t, unicode.IgnoreBOM, putTxn("v")), "UTF-16"},
+		{"half of a surrogate pair", strings.Replace(inUTF16(t, unicode.UseBOM, putTxn("v?")), "?\x00", "\x3d\xd8", 1), "not valid UTF-16"},
 		{"Windows-1252", putTxn("Z\xfcrich"), "not valid UTF-8"},
 		{"Windows-1252 after a mark", "\ufeff" + putTxn("Z\xfcrich"), "not valid UTF-8"},
 		{"UTF-16 that is too long in UTF-8", inUTF16(t, unicode.UseBOM, putTxn(strings.Repeat("東", 400))), "exceeds the limit"},
 	} {
-		if a := ask(t, h, "POST", "/v1/txn", x.body); a.Status < 400 || !strings.Contains(a.Body, x.want) {
+		if a := ask(t, h, "POST", "/v1/txn", x.body); a.Status/100 != 4 || !strings.Contains(a.Body, x.want) {
 			t.Errorf("%s returns %d %s, want an error with %q", x.name, a.Status, a.Body, x.want)
 		}
 	}
