@@ -8,10 +8,12 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/url"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -34,11 +36,31 @@ const noRegion = "aws-global"
 
 // loadAWSConfig loads the current settings. A request for credentials is limited in time, and is not repeated.
 func loadAWSConfig(ctx context.Context) (aws.Config, error) {
+	env, err := awsconfig.NewEnvConfig()
+	if err != nil {
+		return aws.Config{}, err
+	}
 	// The SDK would go on to the next source, which may belong to another account.
-	if (os.Getenv("AWS_ACCESS_KEY_ID") == "") != (os.Getenv("AWS_SECRET_ACCESS_KEY") == "") {
+	if !env.Credentials.HasKeys() && os.Getenv("AWS_ACCESS_KEY_ID")+os.Getenv("AWS_SECRET_ACCESS_KEY") != "" {
 		return aws.Config{}, errors.New("only one of the two keys is set; set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 	}
-	return awsconfig.LoadDefaultConfig(ctx,
+
+	files := []string{
+		cmp.Or(env.SharedConfigFile, awsconfig.DefaultSharedConfigFilename()),
+		cmp.Or(env.SharedCredentialsFile, awsconfig.DefaultSharedCredentialsFilename()),
+	}
+	for i, name := range files {
+		files[i], err = decodeProfiles(name)
+		if files[i] != name {
+			defer os.Remove(files[i])
+		}
+		if err != nil {
+			return aws.Config{}, fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	options := []func(*awsconfig.LoadOptions) error{
+		awsconfig.WithSharedConfigFiles(files[:1]),
+		awsconfig.WithSharedCredentialsFiles(files[1:]),
 		awsconfig.WithDefaultRegion(noRegion),
 		awsconfig.WithLogger(logging.Nop{}),
 		awsconfig.WithRetryer(func() aws.Retryer { return aws.NopRetryer{} }),
@@ -48,7 +70,40 @@ func loadAWSConfig(ctx context.Context) (aws.Config, error) {
 		}),
 		awsconfig.WithWebIdentityRoleCredentialOptions(allowNoRole),
 		decodeCABundle,
-	)
+	}
+	cfg, err := awsconfig.LoadDefaultConfig(ctx, options...)
+	if err != nil {
+		return cfg, err
+	}
+
+	// Keys in a profile take precedence over a pod's role, but the SDK prefers them only if the profile is an option.
+	profile := sourceOf[awsconfig.SharedConfig](cfg.ConfigSources)
+	if env.WebIdentityTokenFilePath != "" && !env.Credentials.HasKeys() && profile.Credentials.HasKeys() {
+		return awsconfig.LoadDefaultConfig(ctx, append(options, awsconfig.WithSharedConfigProfile(profile.Profile))...)
+	}
+	return cfg, nil
+}
+
+// sourceOf returns the settings from the variables or from the profile, given the sources of an aws.Config.
+func sourceOf[T awsconfig.EnvConfig | awsconfig.SharedConfig](sources []any) (settings T) {
+	for _, source := range sources {
+		if found, ok := source.(T); ok {
+			return found
+		}
+	}
+	return settings
+}
+
+// decodeProfiles returns name or, if that file has a byte order mark, the name of a private copy without it. The SDK
+// reads profiles only from files, and would silently skip the first profile.
+func decodeProfiles(name string) (string, error) {
+	saved, _ := os.ReadFile(name) // as in the SDK, a file that cannot be read counts as empty
+	text, err := textfile.Decode(saved)
+	if err != nil || bytes.Equal(text, saved) {
+		return name, err
+	}
+	decoded := filepath.Join(os.TempDir(), "pontoon-profiles-"+rand.Text())
+	return decoded, os.WriteFile(decoded, text, 0o600)
 }
 
 // allowNoRole allows a web identity without AWS_ROLE_ARN, for servers that take the rights from the token, as MinIO can.
@@ -82,16 +137,8 @@ type s3Server struct {
 
 // configuredServer returns the server that the sources of an aws.Config name. It sends no request.
 func configuredServer(ctx context.Context, sources ...any) (s3Server, error) {
-	var env awsconfig.EnvConfig
-	var profile awsconfig.SharedConfig
-	for _, source := range sources {
-		switch source := source.(type) {
-		case awsconfig.EnvConfig:
-			env = source
-		case awsconfig.SharedConfig:
-			profile = source
-		}
-	}
+	env := sourceOf[awsconfig.EnvConfig](sources)
+	profile := sourceOf[awsconfig.SharedConfig](sources)
 
 	// These three calls only look up a value, and never fail.
 	inEnv, _, _ := env.GetServiceBaseEndpoint(ctx, "S3")

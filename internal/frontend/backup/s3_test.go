@@ -275,6 +275,8 @@ s3 =
 		{"endpoint of a service", "AWS_ENDPOINT_URL= AWS_PROFILE=service", "VARIABLE", ""},
 		{"endpoint for S3", "AWS_ENDPOINT_URL=$PLAIN/wrong AWS_ENDPOINT_URL_S3=$URL", "VARIABLE", ""},
 		{"web identity", noKeys + "AWS_WEB_IDENTITY_TOKEN_FILE=$BUNDLE AWS_ROLE_ARN=Pod", "AssumeRoleWithWebIdentityPod", ""},
+		{"profile before a web identity", noKeys + "AWS_WEB_IDENTITY_TOKEN_FILE=$BUNDLE AWS_PROFILE=keys", "PROFILE", ""},
+		{"older names of the keys", "AWS_SECRET_ACCESS_KEY= AWS_SECRET_KEY=dummy", "VARIABLE", ""},
 		{"web identity without a role", noKeys + "AWS_WEB_IDENTITY_TOKEN_FILE=$BUNDLE", "AssumeRoleWithWebIdentity", ""},
 		{"container", noKeys + "AWS_CONTAINER_CREDENTIALS_FULL_URI=$PLAIN/container", "CONTAINER", ""},
 		{"machine", noKeys + "AWS_EC2_METADATA_DISABLED=false", "MACHINE", ""},
@@ -340,4 +342,24 @@ func TestCABundleFromWindows(t *testing.T) {
 	setFile(t, "AWS_CA_BUNDLE", inUTF16(t, f.authority(), unicode.LittleEndian, unicode.UseBOM))
 	_, err := List(t.Context(), bucketDir)
 	must(t, err)
+}
+
+func TestProfileFromWindows(t *testing.T) {
+	f := startFakeS3(t, "")
+	t.Setenv("AWS_ACCESS_KEY_ID", "")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
+	setFile(t, "AWS_SHARED_CREDENTIALS_FILE", "\ufeff[default]\r\naws_access_key_id=PROFILE\r\naws_secret_access_key=dummy\r\n")
+	const role = "[default]\r\nrole_arn=Backups\r\nsource_profile=default\r\n"
+	setFile(t, "AWS_CONFIG_FILE", inUTF16(t, role, unicode.LittleEndian, unicode.UseBOM))
+	temp := t.TempDir()
+	t.Setenv("TMPDIR", temp)
+
+	_, err := List(t.Context(), bucketDir)
+	must(t, err)
+	if len(f.received("AssumeRoleBackups")) == 0 {
+		t.Errorf("the requests are %q, want them to use the profile's role", f.received(""))
+	}
+	if left := list(t, temp); len(left) > 0 {
+		t.Errorf("the temporary files %q remain", left)
+	}
 }
