@@ -2,12 +2,14 @@ package join
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/storage"
+	"pontoon/internal/replication/transport"
 )
 
 // Builds with formats 12 and 13 look the same to their peers, and so do their snapshots while the history is empty. A
@@ -18,40 +20,54 @@ var errUnknownFormat = errors.New("this member cannot determine the format of th
 
 // unknownFormat returns the error for a member without data whose peer at url is too old to tell it the format.
 func (j *Joiner) unknownFormat(url string) error {
-	return fmt.Errorf("%w: %w, because %s runs an earlier build; nothing was changed; start this member with that build, "+
-		"and upgrade it afterward, or upgrade another member first", storage.ErrRefused, errUnknownFormat, withScheme(&j.Cfg, url))
+	return fmt.Errorf("%w: %w, because %s runs an earlier build; the cluster was not changed; start this member with "+
+		"that build, and upgrade it afterward, or upgrade another member first",
+		storage.ErrRefused, errUnknownFormat, withScheme(&j.Cfg, url))
 }
 
-// AddFormatAdvice adds the next step to a storage.NoFormatError, and returns other errors unchanged.
-func AddFormatAdvice(refusal error) error {
-	missing, ok := errors.AsType[*storage.NoFormatError](refusal)
-	if !ok {
-		return refusal
+// queryFormat returns the format of the cluster that info describes, or zero if none of its running members can tell.
+func (j *Joiner) queryFormat(ctx context.Context, info *transport.ClusterInfo) int {
+	if format := cmp.Or(info.Format, j.Format); format != 0 {
+		return format
 	}
-	hint, err := adviseFormat(missing.Dir)
-	if err != nil {
-		return errors.Join(refusal, err)
+	for peer := range j.Call.QueryAll(ctx, otherURLs(&j.Cfg, info.Members.Members)) {
+		if peer.Err == nil && peer.Info.Members.ClusterID == info.Members.ClusterID && peer.Info.Format != 0 {
+			return peer.Info.Format
+		}
 	}
-	noData := "it has no data in format 12 or 13, so check --data-dir; if an earlier build has used it: " +
-		storage.EarlierFormatHint
-	return fmt.Errorf("%w; %s", refusal, cmp.Or(hint, noData))
+	return 0
 }
 
-// checkFormatFile returns an error if data only seems damaged, because the file "format" has the wrong number.
-func checkFormatFile(disk *storage.Store) error {
-	if disk.Format() == 0 {
-		return nil // that file is the damaged one
+// AddFormatAdvice returns the error for a data directory that could not be read. If the file "format" is the cause, the
+// result says how to repair that file. Otherwise, it is cause.
+func AddFormatAdvice(dir string, cause error) error {
+	noFormat := errors.As(cause, new(*storage.NoFormatError))
+	if !noFormat && !errors.Is(cause, storage.ErrDamaged) {
+		return cause
 	}
-	loaded, err := storage.ReadInFormat(disk.Dir, disk.Format())
-	if err != nil || loaded != nil {
+	if err := checkFormatFile(dir); err != nil {
 		return err
 	}
-	hint, err := adviseFormat(disk.Dir)
+	if noFormat {
+		return fmt.Errorf("%w; it has no data in format 12 or 13, so check --data-dir; if an earlier build has used it: %s",
+			cause, storage.EarlierFormatHint)
+	}
+	return cause
+}
+
+// checkFormatFile returns an error if dir has readable data, but its file "format" is missing, damaged or wrong.
+func checkFormatFile(dir string) error {
+	format, problem := storage.DescribeFormatFile(dir)
+	if format != 0 {
+		if loaded, err := storage.ReadInFormat(dir, format); err != nil || loaded != nil {
+			return err
+		}
+	}
+	hint, err := adviseFormat(dir)
 	if err != nil || hint == "" {
 		return err
 	}
-	return fmt.Errorf("%w: the data in %s does not have format %d, as its file \"format\" says; %s",
-		storage.ErrRefused, disk.Dir, disk.Format(), hint)
+	return fmt.Errorf("%w; %s", problem, hint)
 }
 
 // adviseFormat says how to restore the file "format". It looks for a format in which the data in dir can be read and

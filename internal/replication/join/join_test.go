@@ -66,7 +66,7 @@ func TestJoinErrors(t *testing.T) {
 		{table(member(4, 5, 0)), 200, cfg, "pontoon members move 4 " + peerURL(4), storage.ErrRefused},
 		{table(member(4, 4, 8)), 200, cfg, "remove it (pontoon members remove 4 ", storage.ErrRefused},
 		{transport.ClusterInfo{Member: 1, InstanceID: 3}, 200, cfg, "without --join", nil},
-		{earlierBuild, 200, cfg, "runs an earlier build; nothing was changed", storage.ErrRefused},
+		{earlierBuild, 200, cfg, "runs an earlier build; the cluster was not changed", storage.ErrRefused},
 		{"not found", 404, cfg, "--cluster needs the peer URLs", nil},
 		{nil, 200, config.Config{ID: 4, Cluster: append(own, membership.ClusterEntry{ID: 2, URL: down})},
 			"no response from " + down, nil},

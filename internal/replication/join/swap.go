@@ -19,6 +19,7 @@ import (
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/etcdswap"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
 
@@ -179,6 +180,9 @@ func (w *swap) elect(ctx context.Context) (joined *membership.Table, err error) 
 		if round.joined != nil {
 			return round.joined, nil
 		}
+		if errors.Is(round.refused, errUnknownFormat) {
+			return nil, round.refused
+		}
 
 		if vote := own.Choose(round.ballots); vote != own.Vote {
 			if err := w.dir.RecordVote(vote); err != nil {
@@ -214,6 +218,7 @@ func (w *swap) admitSupporters(own etcdswap.Ballot, round swapRound) {
 func (w *swap) publish(own etcdswap.Ballot) {
 	w.info.Store(&transport.ClusterInfo{
 		Member:     own.Member,
+		Format:     storage.CurrentFormat,
 		InstanceID: w.joiner.InstanceID,
 		Cluster:    fmt.Sprintf("%x of etcd", own.Cluster),
 		Ballot:     &own,
@@ -249,6 +254,9 @@ func (w *swap) poll(ctx context.Context) swapRound {
 			round.ballots = append(round.ballots, *peer.Info.Ballot)
 			round.instanceIDs[peer.Info.Ballot.Member] = peer.Info.InstanceID
 			err = describeBallot(own, peer)
+			if peer.Info.Format == 0 { // one of the two could not read the other's data
+				round.refused = w.joiner.unknownFormat(peer.URL)
+			}
 		case errors.Is(peer.Err, transport.ErrNotPontoon):
 			err = fmt.Errorf("%s still runs etcd", withScheme(w.Cfg, peer.URL))
 		default:

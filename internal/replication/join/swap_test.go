@@ -41,6 +41,8 @@ type swapSite struct {
 	dataDir   string
 	peers     []membership.ClusterEntry
 	responses [4]atomic.Pointer[transport.ClusterInfo] // by member ID
+
+	wantRefusal error // of the next attempt
 }
 
 func newSwapSite(t *testing.T) *swapSite {
@@ -95,7 +97,12 @@ func (s *swapSite) publish(ballot etcdswap.Ballot) {
 	ballot.Cluster = etcdClusterID
 	ballot.Term = etcdTerm
 	ballot.Voters = []uint64{1, 2, 3}
-	info := &transport.ClusterInfo{Member: ballot.Member, InstanceID: 100 + ballot.Member, Ballot: &ballot}
+	info := &transport.ClusterInfo{
+		Member:     ballot.Member,
+		Format:     storage.CurrentFormat,
+		InstanceID: 100 + ballot.Member,
+		Ballot:     &ballot,
+	}
 	s.responses[ballot.Member].Store(info)
 }
 
@@ -136,10 +143,27 @@ func (s *swapSite) attempt() (table *membership.Table, waiting *transport.Cluste
 	})
 	cancel()
 	err = <-done
-	if !errors.Is(err, context.Canceled) {
+	if s.wantRefusal != nil && !errors.Is(err, s.wantRefusal) {
+		t.Errorf("the start returned %v, want %v", err, s.wantRefusal)
+	} else if s.wantRefusal == nil && !errors.Is(err, context.Canceled) {
 		must(t, err)
 	}
 	return table, waiting
+}
+
+// Members of level 1 do not say which format they would create, or could read.
+func TestSwapWithAnEarlierBuild(t *testing.T) {
+	for _, lockedOut := range []bool{false, true} {
+		s := newSwapSite(t)
+		s.writeEtcdFiles(5)
+		if lockedOut {
+			s.attempt()
+		}
+		s.publish(etcdswap.Ballot{Member: 2, Index: 4})
+		s.responses[2].Load().Format = 0
+		s.wantRefusal = errUnknownFormat
+		s.attempt()
+	}
 }
 
 func TestSwapWinnerAdmitsOnlySupporters(t *testing.T) {

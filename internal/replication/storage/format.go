@@ -99,12 +99,11 @@ func hasOwnLockFile(dir string) bool {
 // NoFormatError refuses a directory that has data but no readable file "format". Only replaying the log can show the
 // format, so package join adds the advice.
 type NoFormatError struct {
-	Dir     string
-	problem string
+	dir, problem string
 }
 
 func (e *NoFormatError) Error() string {
-	return fmt.Sprintf("%v: %s is %s, and the directory was not changed", ErrRefused, filepath.Join(e.Dir, formatFile), e.problem)
+	return fmt.Sprintf("%v: %s is %s, and the directory was not changed", ErrRefused, filepath.Join(e.dir, formatFile), e.problem)
 }
 
 func (e *NoFormatError) Unwrap() error { return ErrRefused }
@@ -113,7 +112,20 @@ func missingFormatError(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, "snap", "db")); err == nil { // etcd's log is also named wal
 		return fmt.Errorf("%w: %s is etcd's member directory; set --data-dir to its parent", ErrRefused, dir)
 	}
-	return &NoFormatError{Dir: dir, problem: "missing"}
+	return &NoFormatError{dir: dir, problem: "missing"}
+}
+
+// DescribeFormatFile returns the number in the file "format" of dir, or zero if there is none. refusal is the error to
+// report if the data does not have that format.
+func DescribeFormatFile(dir string) (format int, refusal error) {
+	err := readJSON(filepath.Join(dir, formatFile), &format)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return 0, &NoFormatError{dir: dir, problem: "missing"}
+	case err != nil:
+		return 0, &NoFormatError{dir: dir, problem: "damaged"}
+	}
+	return format, &NoFormatError{dir: dir, problem: "wrong"}
 }
 
 // FormatHint says how to restore the file "format" in dir.

@@ -23,7 +23,7 @@ func (s *Store) Salvage() (*Loaded, error) {
 		return nil, err
 	}
 	if s.format == 0 {
-		return nil, &NoFormatError{Dir: s.Dir, problem: "damaged"}
+		return nil, &NoFormatError{dir: s.Dir, problem: "damaged"}
 	}
 	loaded, incomplete := s.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
