@@ -33,7 +33,7 @@ func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 	if errors.Is(err, ErrNotExport) {
 		return api.Trailer{}, fmt.Errorf("%w; %s", err, ErrNotExport.Hint)
 	}
-	if _, invalid := errors.AsType[*errs.Error](err); invalid {
+	if _, invalid := errors.AsType[*errs.Error](err); invalid && !errors.Is(err, ErrLineEnds) {
 		return api.Trailer{}, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
 	}
 	if err != nil {
@@ -75,7 +75,7 @@ type Reader struct {
 	json    kvjson.Reader // reused for each line
 	number  int64         // see LineNumber
 	totals  api.Trailer   // see Totals
-	joined  bool          // the current line is the first one, and seems to contain several objects
+	joined  error         // set if the current line is the first one, and seems to contain several objects
 }
 
 // ErrJoinedLines is the error for input whose line breaks have been removed.
@@ -83,6 +83,13 @@ var ErrJoinedLines = &errs.Error{
 	Err:    errs.BadRequest,
 	Detail: "line 1: the line breaks between the entries are missing",
 	Hint:   "send the file with curl --data-binary, because -d removes the line breaks",
+}
+
+// ErrLineEnds is the error for input whose line breaks have been converted to carriage returns.
+var ErrLineEnds = &errs.Error{
+	Err:    errs.BadRequest,
+	Detail: "line 1: the lines end with a carriage return (CR) only; convert the line breaks to LF or CRLF",
+	Hint:   "convert the file, for example with mac2unix, then retry",
 }
 
 // ErrNotExport is the error for input whose first line does not even resemble an entry, a token or a trailer.
@@ -148,8 +155,8 @@ func (r *Reader) Each(visit func(Line) error) error {
 func (r *Reader) Next() (Line, error) {
 	for {
 		l, err := r.parseNext()
-		if err != nil && r.joined {
-			return l, ErrJoinedLines
+		if err != nil && r.joined != nil {
+			return l, r.joined
 		}
 		if err != nil {
 			return l, err
@@ -218,17 +225,19 @@ func notExport(text []byte, err error) error {
 }
 
 // exportLine matches a line that may be invalid or truncated, but is meant to be in this format: an object with a field
-// of this format before any nested value, or one that ends within the name of its first field.
-var exportLine = regexp.MustCompile(`^\s*\{([^{[]*"(` + strings.Join(lineFields, "|") + `)"|"\w*$)`)
+// of this format before any nested value, one that ends within the name of its first field, or one in UTF-16 without a
+// byte order mark.
+var exportLine = regexp.MustCompile(`^\s*\{([^{[]*"(` + strings.Join(lineFields, "|") + `)"|"\w*$)|^\x00?\{\x00`)
 
 // nextText returns the text of the next line that is not blank.
 func (r *Reader) nextText() ([]byte, error) {
 	for {
 		text, err := r.lines.next()
+		r.joined = nil
 		if r.number == 0 {
 			text = bytes.TrimPrefix(text, []byte("\ufeff"))
+			r.joined = checkJoined(text)
 		}
-		r.joined = r.number == 0 && hasJoinedObjects(text)
 		if err == io.EOF {
 			return nil, err
 		}
@@ -236,6 +245,9 @@ func (r *Reader) nextText() ([]byte, error) {
 		if errors.Is(err, errLineTooLong) {
 			detail := fmt.Sprintf("line %d exceeds the limit of %d bytes", r.number, r.lines.limit)
 			return nil, &errs.Error{Err: errs.TooLarge, Detail: detail}
+		}
+		if errors.Is(err, textfile.ErrInvalidUTF16) {
+			return nil, &errs.Error{Err: errs.BadRequest, Detail: fmt.Sprintf("line %d: %v", r.number, err)}
 		}
 		if err != nil {
 			return nil, err
@@ -246,8 +258,8 @@ func (r *Reader) nextText() ([]byte, error) {
 	}
 }
 
-// hasJoinedObjects reports whether one JSON object directly follows another in text, which may be invalid or truncated.
-func hasJoinedObjects(text []byte) bool {
+// checkJoined returns an error if one JSON object follows another in text, which may be invalid or truncated.
+func checkJoined(text []byte) error {
 	inString := false
 	for i := 0; i < len(text); i++ {
 		switch {
@@ -256,10 +268,12 @@ func hasJoinedObjects(text []byte) bool {
 		case text[i] == '"':
 			inString = !inString
 		case !inString && bytes.HasPrefix(text[i:], []byte(`}{"`)):
-			return true
+			return ErrJoinedLines
+		case !inString && bytes.HasPrefix(text[i:], []byte("}\r")) && bytes.HasPrefix(bytes.TrimLeft(text[i+1:], "\r"), []byte("{")):
+			return ErrLineEnds
 		}
 	}
-	return false
+	return nil
 }
 
 // checkTrailer compares the counts in the trailer with the lines that were read.

@@ -30,6 +30,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/backupfile"
 )
 
 // interval is the time between checks of the newest backup, and the shortest time until a failed backup is retried. It
@@ -295,8 +296,12 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 }
 
 // provesDamage reports whether an error from verify shows that nobody can restore the backup. After any other error, it
-// may be intact: it may be unreachable, signed with an earlier secret, compressed, or encrypted and since copied.
+// may be intact: it may be unreachable, signed with an earlier secret, compressed, converted, or encrypted and since
+// copied.
 func provesDamage(err error) bool {
+	if errors.Is(err, backupfile.ErrLineEnds) {
+		return false
+	}
 	_, invalidContent := errors.AsType[*errs.Error](err)
 	return invalidContent || errors.Is(err, errDiffers) || errors.Is(err, ErrEmpty)
 }

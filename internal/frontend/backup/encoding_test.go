@@ -60,6 +60,7 @@ func TestStoredForms(t *testing.T) {
 		{"UTF-16BE", inUTF16(t, plain, unicode.BigEndian, unicode.UseBOM), "UTF-16"},
 		{"UTF-16 without a mark", inUTF16(t, plain, unicode.LittleEndian, unicode.IgnoreBOM), "UTF-16"},
 		{"invalid UTF-8 after a mark", "\ufeff" + strings.Replace(plain, `"v"`, "\"\xfc\"", 1), "UTF-8"},
+		{"carriage returns", strings.ReplaceAll(plain, "\n", "\r"), "backup: line 1: the lines end with a carriage return"},
 		{"one byte", "{", "not an export or a backup"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -194,6 +194,7 @@ func TestDamageInBucket(t *testing.T) {
 		{"copied", fakeObject{plain, ""}, true, false},
 		{"encrypted and copied", fakeObject{encrypted, ""}, true, false},
 		{"compressed", fakeObject{"\x1f\x8b\x08", ""}, false, false},
+		{"with carriage returns", fakeObject{strings.ReplaceAll(plain, "\n", "\r"), ""}, false, false},
 		{"truncated", fakeObject{encrypted[:100], sum}, false, true},
 		{"truncated and copied", fakeObject{plain[:30], ""}, false, true},
 	} {

@@ -352,6 +352,8 @@ func (im *importer) stopped(line int64, err error) error {
 		failure.Hint = problem.Hint
 	} else if errors.Is(err, backupfile.ErrJoinedLines) {
 		failure.Hint = backupfile.ErrJoinedLines.Hint
+	} else if errors.Is(err, backupfile.ErrLineEnds) {
+		failure.Hint = backupfile.ErrLineEnds.Hint
 	} else if errors.Is(err, backupfile.ErrNotExport) {
 		failure.Hint = backupfile.ErrNotExport.Hint
 	} else if im.restore {
