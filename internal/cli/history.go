@@ -22,7 +22,8 @@ func historyCommand() *cobra.Command {
 		SuggestFor: []string{"log", "changes"},
 		Short:      "list the latest changes: who changed which keys, and how to undo it",
 		Long: `List the latest changes, oldest first. Similar changes that one client makes in quick succession share
-a row, which has a range of revisions. The list includes only the keys that you may read. Times are local.
+a row, which has a range of revisions. So do the changes of one undo or restore. The list includes only
+the keys that you may read. Times are local.
 
 Each row ends with the command that undoes it. That command shows the keys and their values, and asks
 before it changes anything. Keys with a lease or TTL, such as locks, are listed only with --leased.`,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp/kb"
@@ -205,4 +206,26 @@ func TestConsoleRecentRow(t *testing.T) {
 	b.open(member.URL)
 	b.waitForText("#actions li", "from 2020-01-02 10:00:00 until 2020-01-02 10:05:00")
 	b.waitFor("!" + undoButton("locks/") + ".checkVisibility()")
+}
+
+// An undo is one row, in the console and in the command, however many folders it changes.
+func TestConsoleUndoIsOneRow(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 1)
+	member := s.Procs[1]
+	for i := range 60 {
+		member.Put(fmt.Sprint("app/", i, "/key"), "x")
+	}
+	member.Want(http.StatusOK, "DELETE", "/v1/kv?prefix=app/", "")
+	b := newTab(t, 1280, 800)
+	b.open(member.URL)
+	b.undoRow("deleted 60 keys under app/")
+	b.click("#ask button", "Undo")
+	b.waitForText("#actions li:first-child", "wrote 60 keys under app/")
+	b.waitForText("#actions li:nth-child(2)", "deleted 60 keys under app/")
+
+	got := s.Output("history", "--limit", "1", "--endpoints", member.URL)
+	if !strings.Contains(got, "wrote 60 keys under app/") {
+		t.Errorf("pontoon history printed:\n%s", got)
+	}
 }

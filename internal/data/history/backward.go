@@ -11,6 +11,7 @@ import (
 type Revision struct {
 	Number  int64
 	Author  string
+	Series  string      // the same for all revisions of one undo, restore or import; otherwise empty
 	Changes []KeyChange // at least one, sorted by key
 }
 
@@ -70,7 +71,7 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 			}
 			if revision <= to {
 				r.Number = revision
-				r.Author = author
+				r.Author, r.Series = splitAuthor(author)
 				r.Changes = append(r.Changes, change)
 			}
 			return revision > h.compacted // the first block may still have dropped revisions

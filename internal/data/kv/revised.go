@@ -6,13 +6,14 @@ import (
 	"pontoon/internal/data/codec"
 )
 
-// Feature level 2 has revised some rules for access and leases. Logs of level 1 must replay as before, so the new rules apply only
-// to commands that have Command.Revised:
+// Feature level 2 has revised some rules. Logs of level 1 must replay as before, so the new rules apply only to
+// commands that have Command.Revised:
 //
 //   - A user may renew the lease of another client (State.mayRenew).
 //   - The first renewal of a granted lease needs no log entry (leases.grant).
 //   - Deleting a token revokes its certificates permanently (revocations).
 //   - Unchecked passwords are dropped when the state begins to require tokens (State.requireTokens).
+//   - The history records which revisions belong to one undo, restore or import (Command.Series).
 
 // RevisedLevel is the feature level of revised commands.
 const RevisedLevel = 2
@@ -23,9 +24,15 @@ const revisedBit Op = 1 << 6
 // revisable lists the operations that the revised rules affect.
 var revisable = []Op{OpGrant, OpKeepAlive, OpCreateToken, OpDeleteToken, OpRestoreTokens, OpAuth}
 
+// takesSeries reports whether an operation executes a transaction. It is revised only if the command has a Series.
+func (op Op) takesSeries() bool {
+	return op.known() && slices.Contains(operations[op].fields, fieldTxn)
+}
+
 // AtLevel returns the command to propose in a cluster with the given feature level. It does not modify c.
 func (c *Command) AtLevel(level int) *Command {
-	if level < RevisedLevel || !slices.Contains(revisable, c.Op) {
+	isAffected := slices.Contains(revisable, c.Op) || (c.Series != 0 && c.Op.takesSeries())
+	if level < RevisedLevel || !isAffected {
 		return c
 	}
 	revised := *c
@@ -41,7 +48,7 @@ func (c *Command) fieldLevel() int {
 	return 1
 }
 
-// codeOp codes Op and Revised as one number.
+// codeOp codes Op and Revised as one number, and then the Series of a revised transaction.
 func (c *Command) codeOp(coder *codec.Coder) {
 	number := c.Op
 	if c.Revised {
@@ -49,10 +56,13 @@ func (c *Command) codeOp(coder *codec.Coder) {
 	}
 	codec.Number(coder, &number)
 	if coder.Decoding() {
-		c.Revised = slices.Contains(revisable, number^revisedBit)
+		c.Revised = slices.Contains(revisable, number^revisedBit) || (number ^ revisedBit).takesSeries()
 		c.Op = number
 		if c.Revised {
 			c.Op ^= revisedBit
 		}
+	}
+	if c.Revised && c.Op.takesSeries() {
+		codec.Number(coder, &c.Series)
 	}
 }

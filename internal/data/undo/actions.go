@@ -14,8 +14,8 @@ import (
 // Many clients change one key at a time: Kubernetes when it deletes a namespace, an import, or a loop in a shell
 // script. A person thinks of that as one action. So revisions are listed in one row if
 //
-//   - they are similar (see pattern),
-//   - the pauses between them are at most maxPause,
+//   - they are similar, or belong to the same undo, restore or import (see pattern),
+//   - the pauses between them are at most maxPause, unless such a request was only waiting,
 //   - the row does not create or delete a key and then change it again, and
 //   - the undo of the row includes no other change.
 //
@@ -32,6 +32,7 @@ const (
 // pattern is what the revisions of a row have in common.
 type pattern struct {
 	author string
+	series string // see history.Revision; the keys and kinds of changes in a series do not matter
 	// folder is the keys' own folder for writes, so that a heartbeat does not join the writes in other folders. For
 	// deletes, it is their first folder, such as "app/" or "/registry/", because a whole tree is often deleted key by key.
 	folder        string
@@ -40,6 +41,9 @@ type pattern struct {
 }
 
 func patternOf(r *history.Revision) pattern {
+	if r.Series != "" {
+		return pattern{author: r.Author, series: r.Series, puts: true, deletes: true}
+	}
 	p := pattern{author: r.Author, folder: folderOf(prefixOf(r)), severalKeys: len(r.Changes) > 1}
 	for i := range r.Changes {
 		if r.Changes[i].Deleted {
@@ -95,9 +99,12 @@ type grouper struct {
 func (g *grouper) run(to int64) error {
 	err := g.log.backward(Range{Last: to}, func(r *history.Revision) bool {
 		at := g.log.History.Time(r.Number)
-		g.close(func(open *row) bool { return !isClose(at, open.Time) })
-
 		p := patternOf(r)
+		g.close(func(open *row) bool {
+			continuesSeries := p.series != "" && open.pattern == p
+			return !continuesSeries && !isClose(at, open.Time)
+		})
+
 		keep(r, g.log.lists)
 		if len(r.Changes) > 0 {
 			g.add(r, p, at)

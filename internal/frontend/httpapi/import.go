@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"strconv"
@@ -38,6 +39,7 @@ type importer struct {
 	restore   bool // the lines are a backup
 	streaming bool // false for an import in one piece
 	timeout   time.Duration
+	series    uint64 // see kv.Command.Series
 	chunk     importChunk
 	done      api.Imported
 	floor     int64 // with restore=true: what bumpFloor has reserved so far
@@ -72,6 +74,7 @@ func (c *Call) importKeys() error {
 
 	im := importer{
 		c:         c,
+		series:    rand.Uint64(),
 		timeout:   c.req.Deadline.Sub(c.start),
 		restore:   c.opt.isOn(optRestore),
 		streaming: !c.opt.isOn(optAtomic | optIdempotency),
@@ -289,7 +292,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	var counts kv.TxnResult
 	if len(chunk.ops) > 0 || id != nil {
 		txn := &kv.Txn{Then: chunk.ops, SeparateRevisions: !im.c.opt.isOn(optAtomic), CountsOnly: true}
-		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn})
+		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn, Series: im.series})
 		if err != nil {
 			return im.failed(err)
 		}

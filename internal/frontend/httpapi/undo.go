@@ -3,6 +3,7 @@ package httpapi
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"time"
 
@@ -23,6 +24,7 @@ type undoCall struct {
 	c *Call
 
 	timeout  time.Duration // for each transaction
+	series   uint64        // see kv.Command.Series
 	reserved int           // bytes of memory for the current transaction
 	done     api.Imported
 }
@@ -69,7 +71,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 		}
 	}
 
-	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start)}
+	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start), series: rand.Uint64()}
 	u.Finder = undo.Finder{
 		Request: &c.req,
 		Store:   c.api.backend,
@@ -150,7 +152,7 @@ func (u *undoCall) apply(txn *kv.Txn) error {
 	if c.bodyPending { // if the read deadline passes, HTTP/2 aborts the body, even while nothing is being read
 		c.setReadDeadline(time.Time{})
 	}
-	command := kv.Command{Op: kv.OpTxn, Txn: txn}
+	command := kv.Command{Op: kv.OpTxn, Txn: txn, Series: u.series}
 	if !u.Plan.NotAtomic { // an idempotency key has one result; the conditions still prevent applying twice
 		command.IdempotencyKey = c.idempotencyKey(nil)
 	}
