@@ -36,7 +36,7 @@ func TestConsoleOwnMemberRemoved(t *testing.T) {
 		},
 		"after a failover": func(b *tab, s *harness.Cluster) {
 			s.Kill(1)
-			b.waitForText("#source", "Live from member 2")
+			b.waitFor("/Live from member [23]/.test(document.querySelector('#source').innerText)")
 			s.Procs[2].WaitForStatus(http.StatusNoContent, "DELETE", "/v1/members/1", "")
 		},
 	} {

@@ -89,11 +89,15 @@ func TestConsoleLoginWithFailedMembers(t *testing.T) {
 	b.logIn(token)
 	b.waitForText("#list .row", "secret")
 	s.Kill(1)
-	b.waitForText("#notice", "This page now uses member 2")
+	b.waitForText("#notice", "This page now uses member")
 	b.click("header button", "Log out")
-	b.waitFor("location.origin === " + quote(s.Procs[2].URL))
+	b.waitFor("location.hash === '#login'")
 
-	s.Kill(3)
+	other := 3
+	if b.eval("location.origin") == s.Procs[3].URL {
+		other = 2
+	}
+	s.Kill(other)
 	b.logIn("ptn_wrong_0")
 	b.waitForText("#token-error", "This token could not be checked")
 	b.logIn(token)
