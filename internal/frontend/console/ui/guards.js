@@ -1,5 +1,5 @@
-// Rules for all of the page, which would otherwise have to be repeated for each button: one press is one action, and the
-// focus never gets lost.
+// Rules for the whole page, which would otherwise have to be repeated for each button: one press is one action, and
+// the focus never gets lost.
 
 // ---- Repeated presses. The second one could hit a button that has only just appeared, or has just been enabled again.
 
@@ -17,7 +17,7 @@ addEventListener('keydown', event => event.repeat && event.key === 'Enter' && ig
 // keyboard user has to start again at the top. Here, it moves to the element's region instead.
 
 const regionSelector = '[tabindex="-1"]:not(button), dialog';
-const fallbackSelector = '#list, #value, #recent, #cluster-view, #token';
+const fallbackIDs = ['list', 'value', 'recent', 'new-key', 'cluster-view', 'token'];
 
 /** @type {HTMLElement | null} */
 let focused = null;
@@ -39,7 +39,7 @@ addEventListener('focusin', ({target}) => {
 
 function restoreFocus() {
   if (!focused || isUsable(focused)) return;
-  const candidates = [region, pageRegion, ...document.querySelectorAll(fallbackSelector)];
+  const candidates = [region, pageRegion, ...fallbackIDs.map(id => document.getElementById(id))];
   candidates.find(isUsable)?.focus({preventScroll: true});
 }
 
