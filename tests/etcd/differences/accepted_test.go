@@ -20,7 +20,7 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 		`KV/Txn`, `(not found|required revision).* → .*(not found|required revision)`,
 		"if several errors apply, a different one may be returned",
 	},
-	{`^Watch/Watch`, `\.prev_kv\.`, "events have their previous entry, even if its revision was compacted"},
+	{`^Watch/Watch`, `\.prev_kv\.`, "a key that one transaction deletes and re-creates has its previous entry"},
 	{`^Maintenance/Defragment`, `^( = empty|header)`, "nothing has to be defragmented; the response also has a header"},
 	{`Cluster/MemberList`, `^members`, "other IDs, names and URLs"},
 	{`Auth/Authenticate`, `^header.revision = `, "a login does not read the store"},
