@@ -3,7 +3,6 @@
 package console
 
 import (
-	"fmt"
 	"net/http"
 	"syscall"
 	"testing"
@@ -83,32 +82,39 @@ func TestConsoleAllMembersFail(t *testing.T) {
 	}
 }
 
-// The effect of a removal depends on the member. Adding one tolerates spaces, and keeps the form after a refusal.
+// The effect of a removal depends on the member.
 func TestConsoleRemovesLearner(t *testing.T) {
 	t.Parallel()
 	s := consoleCluster(t, 3)
-	b := newTab(t, 1280, 800, slowLink)
+	b := newTab(t, 1280, 800)
 	b.open(s.Procs[1].URL + "/#cluster")
-	b.waitFor("document.activeElement.id === 'cluster-view'") // so that the keyboard scrolls it
 	b.waitForText("#health", "Healthy")
 	b.click("#changes button", "Remove a member")
 	b.selectOption("#which", "Member 3")
 	b.waitForText("#ask", "will then not survive any further failure")
 	b.click("#ask button", "Cancel")
 
-	b.click("#changes button", "Add a member")
-	b.fill("#peer", s.Peer(2))
-	b.click("#ask button", "Add")
-	b.waitForText("#ask", "Not applied")
-	b.fill("#peer", fmt.Sprintf(" %s ", s.Peer(4)))
-	b.click("#ask button", "Add")
-	b.waitForText("#ask", "not shown again")
-	b.wantNoText("Not applied")
-	b.click("#ask button", "Close")
-
+	s.Procs[1].Want(http.StatusNoContent, "POST", "/4", s.Peer(4))
 	b.waitForText("#problems", "Member 4 is not responding")
 	b.click("#changes button", "Remove a member")
 	b.selectOption("#which", "Member 4")
-	b.waitForText("#ask", "A learner has no vote")
 	b.wantNoText("not survive")
+	b.waitForText("#ask", "A learner has no vote")
+}
+
+// Adding a member tolerates spaces, and keeps the form after a refusal.
+func TestConsoleAddsMemberAfterRefusal(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 1)
+	b := newTab(t, 1280, 800, slowLink)
+	b.open(s.Procs[1].URL + "/#cluster")
+	b.waitFor("document.activeElement.id === 'cluster-view'") // so that the keyboard scrolls it
+	b.click("#changes button", "Add a member")
+	b.fill("#peer", s.Peer(1))
+	b.click("#ask button", "Add")
+	b.waitForText("#ask", "Not applied")
+	b.fill("#peer", " http://127.0.0.1:1 ")
+	b.click("#ask button", "Add")
+	b.waitForText("#ask", "not shown again")
+	b.wantNoText("Not applied")
 }
