@@ -117,7 +117,7 @@ func (s *machines) storeBackupsOffSite() {
 
 // useBackups follows the sections of docs/backups.md that need a running cluster with off-site backups.
 func (s *machines) useBackups() {
-	s.follow("backups", "List the backups", "Write a backup now", "Check a backup's signature")
+	s.follow("backups", "List the backups", "Write a backup now", "Check a backup's signature", "Run a restore drill")
 	now := time.Now().UTC().Format(time.RFC3339Nano)
 	s.do("pontoon del web/greeting")
 	s.do(strings.ReplaceAll(s.section("backups", "Restore some keys")[0], "--to 3d", "--to "+now))
