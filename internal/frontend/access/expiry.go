@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"pontoon/internal/data/kv"
@@ -66,9 +67,35 @@ func (c *Caller) acceptsSecret(t *kv.Token, secret string) bool {
 	}
 	if expiry.IsZero() {
 		isLogin := t.Salt != ""
-		return !isLogin || !c.Access.loginsExpire()
+		return !isLogin || c.acceptsPermanentLogin()
 	}
 	return c.began().Before(expiry)
+}
+
+// permanentLogins records when the latest call began that used a login without an expiry before expiringLevel.
+type permanentLogins struct {
+	sync.Mutex
+	latest time.Time
+}
+
+// acceptsPermanentLogin reports whether the call may use a login without an expiry. Such logins end when the cluster
+// reaches expiringLevel. As with any other expiry, the calls that began earlier continue.
+func (c *Caller) acceptsPermanentLogin() bool {
+	a := c.Access
+	if a.LoginTTL == 0 {
+		return true
+	}
+	began := c.began()
+	replaying := a.Tokens.Replaying() // the level may be outdated
+	expire := a.loginsExpire()
+
+	p := &a.permanentLogins
+	p.Lock()
+	defer p.Unlock()
+	if !expire && !replaying && began.After(p.latest) {
+		p.latest = began
+	}
+	return !expire || !began.After(p.latest)
 }
 
 // began returns Began, or the current time if Began is zero.

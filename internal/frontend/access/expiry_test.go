@@ -77,6 +77,32 @@ func TestLoginTTLSparesOtherTokens(t *testing.T) {
 	mustAuthorize(t, a, withToken(appToken), NoRight)
 }
 
+// When the level rises, a login without an expiry starts no more calls, but its open streams continue.
+func TestStreamOutlastsRiseOfLevel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, permanent := withApp(t)
+		a.LoginTTL = time.Minute
+		tokens := a.Tokens.(stateTokens)
+		a.Tokens = levelOne{tokens}
+		stream := mustAuthorize(t, a, withToken(permanent), NoRight)
+		time.Sleep(time.Second)
+		a.Tokens = tokens
+
+		if _, err := authorize(a, withToken(permanent), NoRight); err != ErrUnknownToken {
+			t.Errorf("for a new call, Authorize returned %v, want %v", err, ErrUnknownToken)
+		}
+		if err := stream.StillAllowed(); err != nil {
+			t.Errorf("the stream has ended with %v", err)
+		}
+		mustAuthorize(t, a, stream.Credentials, NoRight) // etcd's API authorizes the messages of a stream
+
+		tokens.apply(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
+		if err := stream.StillAllowed(); err != ErrUnknownToken {
+			t.Errorf("after the user was deleted, StillAllowed returned %v, want %v", err, ErrUnknownToken)
+		}
+	})
+}
+
 // A certificate stays revoked when its name is used again, even if all of this happens within a second.
 func TestCertificateStaysRevoked(t *testing.T) {
 	deleted := time.UnixMilli(1_800_000_000_500)
