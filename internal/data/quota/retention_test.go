@@ -60,6 +60,9 @@ func (c *testCluster) pass(d time.Duration) {
 		if command := c.leader.Next(c.now, c.state.History()); command != nil {
 			c.apply(*command)
 		}
+		if command := c.leader.NextCompaction(c.now, c.state.History()); command != nil {
+			c.apply(*command)
+		}
 	}
 }
 
@@ -215,6 +218,41 @@ func TestUncompactedChangesOutlastTheWeek(t *testing.T) {
 	c.write(20, 4)
 	c.pass(time.Hour)
 	check("after many writes", kept, false)
+}
+
+// An automatic compaction hides what etcd would compact, but undo still reaches it.
+func TestAutomaticCompaction(t *testing.T) {
+	c := newTestCluster(64 << 20)
+	check := func(when string, want int64) {
+		t.Helper()
+		if h := c.state.History(); h.Hidden() != want || h.Compacted() != 0 {
+			t.Errorf("%s, the history is hidden up to %d and dropped up to %d, want %d and 0", when, h.Hidden(), h.Compacted(), want)
+		}
+	}
+	c.put()
+	first := c.put()
+	c.pass(time.Hour)
+	check("without the setting", 0)
+
+	c.leader.CompactAge = 2 * time.Hour
+	second := c.put()
+	c.pass(time.Hour + 2*maxCompactEvery)
+	check("after two hours", first)
+
+	c.restart()
+	c.leader.CompactAge = 2 * time.Hour
+	c.pass(time.Hour)
+	check("two hours after the second write, despite a restart", second)
+
+	c.restart()
+	c.leader.CompactRevisions = 2
+	third := c.put()
+	c.put()
+	c.put()
+	c.pass(time.Minute)
+	check("just after a restart", second)
+	c.pass(maxCompactEvery)
+	check("in revision mode", third)
 }
 
 // Recent changes get no extra room once a client has compacted them. A few remain for the watches of the HTTP API.
