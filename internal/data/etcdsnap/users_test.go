@@ -90,15 +90,16 @@ func TestAuthenticationIsRecorded(t *testing.T) {
 
 // A member that always authenticates keeps the passwords only if the snapshot's cluster checked them.
 func TestUncheckedPasswordsAreDropped(t *testing.T) {
-	for _, row := range []struct{ checked, secret, kept bool }{
-		{false, true, false},
-		{false, false, true},
-		{true, true, true},
+	for _, row := range []struct{ checked, sourceSecret, secret, kept bool }{
+		{secret: true},
+		{sourceSecret: true, secret: true},
+		{kept: true},
+		{checked: true, secret: true, kept: true},
 	} {
 		source := kv.NewClusterState()
-		addUser := kv.AuthChange{Op: kv.AddUser, User: "app", Salt: "salt", Bcrypt: "hash"}
+		addUser := kv.AuthChange{Op: kv.AddUser, User: "app", Salt: "salt", Bcrypt: "hash", Require: row.checked}
 		source.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpAuth, Auth: &addUser}}}, nil)
-		file, err := New(source, row.checked, func() error { return nil })
+		file, err := New(source, row.sourceSecret, func() error { return nil })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -111,7 +112,8 @@ func TestUncheckedPasswordsAreDropped(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if app, exists := s.Token("app"); !exists || (app.Bcrypt != "") != row.kept || s.NeedsToken() != row.checked {
+		wantAuth := row.checked || row.sourceSecret
+		if app, exists := s.Token("app"); !exists || (app.Bcrypt != "") != row.kept || s.NeedsToken() != wantAuth {
 			t.Errorf("%+v: the user is %+v, and tokens are required: %t", row, app, s.NeedsToken())
 		}
 	}

@@ -119,7 +119,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	if f.authRequired { // buckets are sorted by name
 		w.addAuthMode()
 	}
-	w.addUsers(s)
+	w.addUsers(s, f.authRequired)
 
 	for i := 0; i < len(f.order) && w.err == nil; i++ {
 		e, _ := f.start.Get(f.order[i].key)
