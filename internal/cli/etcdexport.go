@@ -8,12 +8,14 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"pontoon/internal/base/durable"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/base/shell"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
@@ -70,7 +72,8 @@ func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 		return err
 	}
 
-	file, err := etcdsnap.New(m.State, false, c.Context().Err)
+	authRequired := m.State.NeedsToken() || slices.ContainsFunc(m.Members.Members, requiresCredentials)
+	file, err := etcdsnap.New(m.State, authRequired, c.Context().Err)
 	if err != nil {
 		return err
 	}
@@ -81,10 +84,16 @@ func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 	_, err = fmt.Fprintf(c.OutOrStdout(), "%s\nWrote %s at revision %d to %s. The data directory was not changed.\n%s",
 		describeLog(c, m), english.Plural(m.State.Len(), "key", ""), m.State.Revision(), name,
 		etcdRestoreAdvice(name, m.LostData || file.LacksLastChanges()))
-	for _, warning := range etcdAuthWarnings(m.State) {
+	for _, warning := range etcdAuthWarnings(m.State, authRequired) {
 		c.PrintErrln("warning:", warning)
 	}
 	return err
+}
+
+// requiresCredentials reports whether a member ran with Pontoon's flags and TLS, and so accepted no anonymous client even
+// if there were no tokens. The table does not record --insecure, so it errs on the safe side for such a member.
+func requiresCredentials(m membership.Member) bool {
+	return m.Name == membership.GeneratedName(m.ID) && strings.HasPrefix(m.ClientURL, "https://")
 }
 
 // applyLog applies the log to m.State. It fails if the checksums in the log show that the result is wrong.
@@ -124,12 +133,12 @@ Run this command on each member, with its own name and URL, and a new directory 
 }
 
 // etcdAuthWarnings says how access to an etcd cluster restored from a snapshot of s differs from access to Pontoon.
-func etcdAuthWarnings(s *kv.State) []string {
+func etcdAuthWarnings(s *kv.State, authRequired bool) []string {
 	var omitted, noPassword []string
 	for _, t := range s.Tokens() {
 		if !etcdsnap.Includes(&t) {
 			omitted = append(omitted, t.Name)
-		} else if t.Bcrypt == "" {
+		} else if t.Bcrypt == "" || (t.HasUncheckedPassword() && !s.NeedsToken()) {
 			noPassword = append(noPassword, t.Name)
 		}
 	}
@@ -138,9 +147,8 @@ func etcdAuthWarnings(s *kv.State) []string {
 	if len(omitted) > 0 {
 		warnings[0] += "; these will not work in etcd: " + strings.Join(omitted, ", ")
 	}
-	if !s.NeedsToken() { // the data directory does not show whether the member's flags required credentials
-		return append(warnings, "etcd will start with authentication disabled; if Pontoon required credentials "+
-			"because of its own flags, such as --secret-file, run etcdctl auth enable before others can reach etcd")
+	if !authRequired {
+		return append(warnings, "etcd will start with authentication disabled, as this cluster did not require it")
 	}
 	if len(noPassword) > 0 {
 		warnings = append(warnings, "these users have no password, so they need a client certificate in etcd: "+

@@ -189,6 +189,27 @@ func TestEtcdExportAfterCrash(t *testing.T) {
 	m.run(m.export, 0, "1 key at revision 2")
 }
 
+// A cluster with a secret requires credentials even if it has never had a token.
+func TestEtcdExportKeepsAuthenticationWithoutTokens(t *testing.T) {
+	for _, tt := range []struct {
+		name, url string
+		want      bool
+	}{
+		{"pontoon-1", "https://127.0.0.1:9121", true},
+		{"pontoon-1", "http://127.0.0.1:9121", false},
+		{"etcd1", "https://127.0.0.1:9121", false},
+	} {
+		m := newMemberFiles(t, 3, kv.NewClusterState())
+		m.change(membership.OpUpdate, membership.Member{ID: 1, Name: tt.name, ClientURL: tt.url, Level: 1})
+		output := m.run(m.export, 0)
+		s, err := etcdsnap.Read(m.export, etcdsnap.Limits{})
+		m.must(err)
+		if s.NeedsToken() != tt.want || strings.Contains(output, "authentication disabled") == tt.want {
+			t.Errorf("%+v: the snapshot requires authentication: %t, and the output is\n%s", tt, s.NeedsToken(), output)
+		}
+	}
+}
+
 func TestEtcdExportAdvice(t *testing.T) {
 	addToken := func(m *memberFiles) { m.propose(1, kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "app"}}) }
 	for _, tt := range []struct {
