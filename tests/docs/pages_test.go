@@ -141,7 +141,7 @@ func TestGuidesNameThisVersion(t *testing.T) {
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
 	"(?:docker|kubectl) .*$|^(?:curl|etcdctl|consul|cosign|helm|sha256sum|systemctl|useradd) .*$|" +
-	"`(?:etcdctl|etcdutl|consul|helm|systemctl|--set|--wait)[^`]*`")
+	"`(?:age |aws |etcdctl|etcdutl|consul|helm|systemctl|--set|--wait)[^`]*`")
 
 // TestReadmeNames checks that the flags and environment variables in the documents exist.
 func TestReadmeNames(t *testing.T) {
