@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -30,7 +31,7 @@ func TestBuildOnRaft(t *testing.T) {
 	s.HTTP = harness.WithToken(s.HTTP, root)
 	s.Start(1, 2, 3)
 	for id, p := range s.Procs {
-		poll.Until(t, fmt.Sprint("the new level on member ", id), func() bool { return p.Status().Level == 2 })
+		poll.Until(t, fmt.Sprint("the new level on member ", id), func() bool { return p.Status().Level == membership.Level+1 })
 	}
 	for i, want := range []string{"on", "off", "on"} {
 		if got := s.Procs[i+1].Want(http.StatusOK, http.MethodPost, "/v1/toggle/light", "").Body; got != want {
