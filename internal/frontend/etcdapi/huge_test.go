@@ -6,11 +6,14 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc"
 
 	"pontoon/internal/base/space"
@@ -136,4 +139,40 @@ func TestAppliedWriteDoesNotTimeOut(t *testing.T) {
 		}
 	}
 	poll.Until(t, "the memory to be released", func() bool { return memory.Writes.Used()+memory.Results.Used() == 0 })
+}
+
+// When memory is low, requests that keep old values are aborted, but not an applied write that waits for its turn.
+func TestWaitingWriteIsNotAborted(t *testing.T) {
+	t.Parallel()
+	n := serve(t)
+	n.Apply(putsOf(1, 2*smallResponse), kv.Command{Op: kv.OpPut, Key: "k"})
+	limits := &n.server.limits
+	core, aborts := observer.New(zap.WarnLevel)
+	limits.MaxHeap = 1
+	limits.AbortLog = zap.New(core)
+	n.exhaust(t, &limits.Memory.Responses)
+	release := fill(&limits.Memory.Writes)
+	writes := largeWrites(t, n)
+	ended := make(chan error, len(writes))
+	for _, write := range writes {
+		go func() { ended <- write() }()
+	}
+	poll.Until(t, "the writes to wait", func() bool { return limits.Memory.Writes.WaitingClaims() == len(writes) })
+
+	var aborted atomic.Bool
+	defer frontend.NewPin(n, limits, func() { aborted.Store(true) }).Begin().Release()
+	poll.Until(t, "a later request to be aborted", func() bool {
+		n.Apply(kv.Command{Op: kv.OpPut, Key: "0"}, kv.Command{Op: kv.OpEraseHistory})
+		return aborted.Load()
+	})
+	if aborts.Len() != 1 {
+		t.Errorf("%d requests were aborted, want only the later one", aborts.Len())
+	}
+
+	release()
+	for range writes {
+		if err := <-ended; err != nil {
+			t.Errorf("a write returned %v, want it to succeed", err)
+		}
+	}
 }
