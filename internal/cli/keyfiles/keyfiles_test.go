@@ -58,6 +58,7 @@ func TestFormats(t *testing.T) {
 
 		`[{"key":"p/","value":""}]`:                                "no key",
 		`[{"key":"q/a","value":""}]`:                               `only keys such as "q/a"`,
+		`{"key":"p/a","value_b64":"secret!"}` + "\n":               "expected base64 .* line breaks$",
 		`[{"key":"p/a","value":"on!"}]`:                            "base64",
 		"[{\"key\":\"p/\xff\",\"value\":\"\"}]":                    "UTF-8",
 		`{"header":{},"kvs":[{"key":"cC9h"}],"count":1}`:           "--keys-only",
