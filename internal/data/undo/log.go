@@ -87,6 +87,22 @@ func (l *Log) Before(within Range) (*api.Action, Source, error) {
 	return &action, fromUnsorted(old.versions), nil
 }
 
+// BelongsTogether reports whether watchers rely on getting all keys of an action at once, so that they must not see a mix
+// on the way back either. That applies to a single revision that wrote keys, and to one that is from a deploy or an undo,
+// even if it only deleted keys. a may be nil.
+func (l *Log) BelongsTogether(a *api.Action) bool {
+	if a == nil || a.FirstRevision < a.LastRevision {
+		return false
+	}
+	if a.Written > 0 {
+		return true
+	}
+	for r := range l.History.Backward(a.LastRevision) {
+		return r.Series != ""
+	}
+	return false
+}
+
 func fromUnsorted(versions []Version) Source {
 	slices.SortFunc(versions, func(a, b Version) int { return strings.Compare(a.Key, b.Key) })
 	return fromSlice(versions)

@@ -3,6 +3,7 @@ package undo
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -22,6 +23,7 @@ type Match struct {
 	Delete      bool  // also delete the keys that the source lacks
 	SkipFolders bool  // the source's folders are not created, but those that exist are not deleted either
 	IfRevision  int64 // unless it is zero, no key without a lease may have changed since
+	Restricted  bool  // errors must not reveal the hidden history; see history.History.Hidden
 
 	MaxKeyBytes   int   // of a key that is written
 	MaxValueBytes int64 // of a value that is written
@@ -177,6 +179,8 @@ func (m *Match) checkRevision(s *kv.State, span record.Span) error {
 	case key == "":
 		failure.Detail = fmt.Sprintf("cannot tell what has changed since revision %d, because the history only reaches "+
 			"back to revision %d", m.IfRevision, s.History().Compacted())
+	case m.Restricted && revision <= s.History().Hidden():
+		failure.Detail = fmt.Sprintf("a key under %s was changed after revision %d", errs.Quote(m.Prefix), m.IfRevision)
 	default:
 		failure.Detail = fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, m.IfRevision)
 	}
@@ -212,11 +216,12 @@ func (m *Match) count(size *txnSize, v *Version) error {
 	return nil
 }
 
-// Command returns the command that applies all changes at one revision.
+// Command returns the command that applies all changes at one revision. It is a series of its own, so that the history
+// never lists it together with another deploy, and its undo can tell it from an ordinary delete.
 func (d *Difference) Command() kv.Command {
 	txn := &kv.Txn{Then: make([]kv.TxnOp, len(d.Changes)), CountsOnly: true}
 	for i := range d.Changes {
 		txn.Then[i] = d.Changes[i].After.op()
 	}
-	return kv.Command{Op: kv.OpGuardedTxn, Txn: txn, Guard: &d.Guard}
+	return kv.Command{Op: kv.OpGuardedTxn, Txn: txn, Guard: &d.Guard, Series: rand.Uint64()}
 }

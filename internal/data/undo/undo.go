@@ -14,6 +14,8 @@ import (
 type Undo struct {
 	Planner
 	Base *kv.View // the store that the versions are compared with
+	// Together applies a transaction at one revision, instead of one for each key. See Log.BelongsTogether.
+	Together bool
 
 	// MaxBytes limits the size of a transaction, and MaxMemory what it needs in memory. A single key always fits.
 	MaxBytes, MaxMemory int64
@@ -100,19 +102,12 @@ func (v *Version) op() kv.TxnOp {
 	return kv.TxnOp{Op: kv.OpPut, Key: v.Key, Value: v.Value}
 }
 
-// reversesTxn reports whether the plan reverses a single revision that wrote keys, such as a deploy. Its watchers rely
-// on getting all keys together, so they must not see a mix on the way back either.
-func (u *Undo) reversesTxn() bool {
-	change := u.Plan.Change
-	return change != nil && change.FirstRevision == change.LastRevision && change.Written > 0 && !u.Plan.NotAtomic
-}
-
 // flush applies the current transaction, and starts the next one.
 func (u *Undo) flush() error {
 	txn := u.txn
 	txn.CountsOnly = true
 	// Kubernetes resumes a watch after the revision of the last key that it received.
-	txn.SeparateRevisions = !u.reversesTxn()
+	txn.SeparateRevisions = !u.Together || u.Plan.NotAtomic
 	u.txn = kv.Txn{}
 	u.bytes = 0
 	u.memory = 0

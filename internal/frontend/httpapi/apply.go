@@ -55,6 +55,7 @@ func (c *Call) serveApply() error {
 		Delete:        c.opt.isOn(optDelete),
 		SkipFolders:   c.opt.isOn(optSkipFolders),
 		IfRevision:    c.opt.ifRevision,
+		Restricted:    c.req.Restricted(),
 		MaxKeyBytes:   c.api.limits.MaxKeyBytes,
 		MaxValueBytes: c.api.limits.MaxValueBytes,
 		MaxBytes:      c.api.limits.MaxTxnBytes,

@@ -112,6 +112,23 @@ func TestApplyWithOtherClients(t *testing.T) {
 	}
 }
 
+// A compaction does not invalidate a review, but it hides the earlier changes from restricted clients.
+func TestApplyAfterCompaction(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop(), func(*access.Access) {})
+	reviewed := b.do(put("a/kept", "1"))[0].Revision
+	b.do(put("a/hidden", "1"))
+	latest := b.do(put("elsewhere", "1"))[0].Revision
+	b.do(kv.Command{Op: kv.OpCompact, Revision: latest})
+
+	const call = "POST /v1/apply?prefix=a/&if_revision="
+	source := backupOf("a/kept=2")
+	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
+		{call: fmt.Sprint(call, reviewed), headers: asApp, body: source, status: 412, text: "~a key under"},
+		{call: fmt.Sprint(call, reviewed+1), headers: asApp, body: source, status: 200},
+		{call: fmt.Sprint(call, latest), headers: asApp, body: source, status: 412, text: "~a/kept"},
+	})
+}
+
 func TestApplyChecksRightsAndIsAudited(t *testing.T) {
 	var audit zaptest.Buffer
 	h, b := newSecured(t, zap.NewNop(), func(a *access.Access) { a.Audit = &audit })
