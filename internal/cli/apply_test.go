@@ -81,6 +81,48 @@ func TestDiffAndApply(t *testing.T) {
 	u.run("export --prefix typo/", "found no key")
 }
 
+// Deploys in quick succession have a row each, and the undo of each is one revision, even if it only deleted keys.
+func TestHistoryOfDeploys(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	for _, files := range []map[string]string{
+		{"a": "1", "b": "1", "c": "1"},
+		{"a": "2", "b": "2", "c": "1"},
+		{"a": "3", "b": "3", "c": "1"},
+		{"a": "3"},
+	} {
+		dir := t.TempDir()
+		writeFiles(t, dir, files)
+		u.succeed("apply " + oneWord(dir) + " --prefix p/ --delete --yes")
+	}
+	u.run("history", "--change 2 .*\n.*--change 3 .*\n.*--change 4 .*\n.*--change 5 ")
+	u.run("undo --change 5 --yes", "2 keys are back.* --change 6 ")
+
+	// The keys of an ordinary delete still come back one by one.
+	u.succeed("del --prefix p/")
+	u.run("undo --change 7 --yes", "3 keys are back.* --change 8-10 ")
+}
+
+func TestJSONHasNoControlCharacters(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	dir := t.TempDir()
+	value := "x" + strings.Repeat("\u009b\u00a7", 2000) // a long value is encoded in parts, which end within a character
+	writeFiles(t, dir, map[string]string{"\u009b": value, "b": "xx" + value})
+	for _, line := range []string{"diff --json " + oneWord(dir), "apply --json --yes " + oneWord(dir), "export"} {
+		_, stdout, stderr := runCommand(t, append(words(line), "--prefix=p/", "--endpoints", u.endpoint)...)
+		if strings.Contains(stdout, "\u009b") || !strings.Contains(stdout, `"p/\u009b"`) {
+			t.Errorf("%s: got %.200q and %q, want U+009B to be escaped", line, stdout, stderr)
+		}
+	}
+
+	_, export, _ := runCommand(t, "export", "--prefix=p/", "--endpoints", u.endpoint)
+	u.runWith(strings.NewReader(export), "diff - --prefix p/ --delete", "No keys differ")
+	if _, stored, _ := runCommand(t, "get", "p/\u009b", "--endpoints", u.endpoint); stored != value {
+		t.Errorf("the stored value differs from the file: %.200q", stored)
+	}
+}
+
 // The limit applies to the differences, not to the source.
 func TestApplyLargeSource(t *testing.T) {
 	t.Parallel()

@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/shell"
+	"pontoon/internal/cli/keyfiles"
 )
 
 // call is one execution of a command.
@@ -327,7 +328,7 @@ func (c *call) report(v any, text string) error {
 func (c *call) format(v any, text string) (string, error) {
 	if c.json {
 		b, err := json.Marshal(v)
-		return string(b) + "\n", err
+		return string(keyfiles.EscapeControls(b)) + "\n", err
 	}
 	return text, nil
 }

@@ -3,10 +3,12 @@
 //	source.go     exports of Pontoon, and how the format of a file is recognized
 //	foreign.go    the output of Consul and etcdctl
 //	directory.go  directories with one file for each key
+//	controls.go   JSON that is safe to print
 package keyfiles
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -125,8 +127,9 @@ func (s Source) under(prefix string, visit visitor) (revision int64, err error) 
 func (s Source) WriteExport(w io.Writer, prefix string) error {
 	out := bufio.NewWriterSize(w, backupfile.BufferSize)
 	spill := func(b []byte) []byte {
-		_, _ = out.Write(b) // out keeps the error
-		return b[:0]
+		complete := bytes.TrimSuffix(b, []byte{controlStart}) // the rest of that character follows
+		_, _ = out.Write(EscapeControls(complete))            // out keeps the error
+		return append(b[:0], b[len(complete):]...)
 	}
 
 	var line []byte
@@ -137,7 +140,7 @@ func (s Source) WriteExport(w io.Writer, prefix string) error {
 		}
 		items++
 		line = append(e.StreamJSON(line[:0], spill), '\n')
-		_, err := out.Write(line)
+		_, err := out.Write(EscapeControls(line))
 		return err
 	})
 	if err != nil {
