@@ -65,6 +65,7 @@ func TestConsoleAllMembersFail(t *testing.T) {
 			t.Parallel()
 			s := consoleCluster(t, 3)
 			s.Procs[1].Put("k", "v")
+			s.Procs[1].Put("app/k", "v")
 			b := newTab(t, 1280, 800)
 			b.open(s.Procs[1].URL + "/#keys/k")
 			b.waitForText("#content", "v")
@@ -78,6 +79,8 @@ func TestConsoleAllMembersFail(t *testing.T) {
 			b.click("#to-keys", "")
 			b.waitForText("#content", "v")
 			b.waitFor("!" + find("#value button", "Delete") + " && !" + find("button", "Import"))
+			b.openFolder("app/")
+			b.waitForText("#notice", "Folders cannot be exported or changed now")
 		})
 	}
 }

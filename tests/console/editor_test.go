@@ -86,7 +86,7 @@ func TestConsoleConflictExpiry(t *testing.T) {
 	b.fill("#edit-value", "mine")
 	member.Want(http.StatusNoContent, "PUT", "/v1/kv/k?ttl=1h", "v")
 	lease := member.Export("")["k"].Lease
-	b.waitForText("#conflict", "The key expires")
+	b.waitForText("#conflict", "The key expires in ")
 	b.waitForText("#conflict", "The key keeps their expiry")
 	b.checkLegible()
 	b.click("#conflict button", "Overwrite theirs")
@@ -142,6 +142,42 @@ func TestConsoleSlowSave(t *testing.T) {
 	b.waitForText("#notice", "a was saved")
 	b.want("location.hash === '#keys/b' && document.querySelector('#edit-value').value === 'typed'")
 	member.Get("a", "saved")
+}
+
+// An editor that is opened again during its save does not conflict with that save.
+func TestConsoleReopensEditorDuringSave(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	b := newTab(t, 1280, 800, slowLink)
+	b.open(member.URL)
+	b.click("button", "New key")
+	b.fill("#edit-key", "k")
+	b.fill("#edit-value", "mine")
+	b.hold("^PUT")
+	b.click("#editor button", "Save")
+	b.press(kb.Escape)
+	b.click("#new-key", "unsaved")
+	b.want("document.querySelector('#editor .main').matches(':disabled')")
+	b.waitFor("held.length")
+	b.release()
+	b.waitForText("#content", "mine")
+}
+
+// A token cannot keep a key on another token's lease. The editor says how to save the text anyway.
+func TestConsoleForeignLease(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	admin := createAdmin(member)
+	admin.Want(http.StatusCreated, "PUT", "/v1/kv/app/k?ttl=1h", "theirs")
+	b := newTab(t, 1280, 800, useToken(admin.CreateToken("web", `{"prefix":"app/","access":"write"}`)))
+	b.open(member.URL + "/#keys/app/k")
+	b.click("#value button", "Edit")
+	b.fill("#edit-value", "mine")
+	b.click("#editor button", "Save")
+	b.waitForText("#conflict", "select another expiry")
+	b.selectOption("#edit-ttl", "1 day")
+	b.click("#editor button", "Save")
+	b.waitForText("#content", "mine")
 }
 
 // On a phone, going back from a new key shows the previous page, and a save leaves the focus in the visible pane.

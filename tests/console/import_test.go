@@ -152,3 +152,15 @@ func TestConsoleImportOtherFile(t *testing.T) {
 		b.click("#ask button", "Close")
 	}
 }
+
+// An import that fails for another reason does not blame the file.
+func TestConsoleImportWithoutRights(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	token := createAdmin(member).CreateToken("web", `{"prefix":"app/","access":"write"}`)
+	b := newTab(t, 1280, 800, useToken(token))
+	b.open(member.URL)
+	b.preview(exportOf(`{"key":"other","value":"v"}`))
+	b.waitForText("#ask", "Nothing was imported: the token web lacks the right")
+	b.wantNoText("must be a complete export")
+}

@@ -18,9 +18,14 @@ const slowLink = `{
 	window.held = [];
 	window.updates = 0;
 	window.fetch = async (url, options) => {
-		const response = await direct(url, options);
+		let response = await direct(url, options);
 		if (url.endsWith('/v1/status')) updates++;
-		if (window.holds?.test((options?.method ?? 'GET') + ' ' + url)) await new Promise(release => held.push(release));
+		if (window.holds?.test((options?.method ?? 'GET') + ' ' + url)) {
+			const released = new Promise(release => held.push(release));
+			// Read the body now. On a busy machine, the request's timeout would end it before it is released.
+			response = new Response(response.status === 204 ? null : await response.blob(), response);
+			await released;
+		}
 		await new Promise(resolve => setTimeout(resolve, 250));
 		return response;
 	};

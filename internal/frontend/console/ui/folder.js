@@ -2,7 +2,8 @@
 
 import {deleteFolder} from './deletion.js';
 import {ask, field, waitFor} from './dialog.js';
-import {el, keyText, listKeys, parentsOf, plural, query, sendRequest, setText} from './lib.js';
+import {el, keyText, listKeys, parentsOf, plural, query, refusal, sendRequest, setText} from './lib.js';
+import {hasLostContact} from './members.js';
 import {mayRead, mayWrite, scopes} from './rights.js';
 import {tree} from './tree.js';
 import {undoKeys} from './undo.js';
@@ -12,6 +13,7 @@ const downloadURLLifetimeMs = 60_000; // gives the browser time to start saving 
 
 // openFolderDialog shows the dialog for a folder, and carries out the action that the user chooses.
 export async function openFolderDialog(prefix) {
+  if (hasLostContact()) throw refusal('Folders cannot be exported or changed now.');
   const size = el('p', {}, 'Counting the keys…');
   listKeys({prefix, count: true}).then(
     ({count}) => setText(size, plural(count, 'key')),

@@ -7,6 +7,7 @@ import {changesKeys, describeEffects} from './plan.js';
 import {applyPlan, showResult} from './undo.js';
 
 const request = 'restore=true&match=*&overwrite=true';
+const badFileStatuses = [400, 413]; // other errors are about the cluster or the token
 
 // importKeys asks for a file, shows its plan, and applies the plan if the user confirms it.
 export async function importKeys() {
@@ -47,7 +48,9 @@ async function loadPlan(title, file) {
     const advice =
       'The file must be a complete export, as Export or pontoon backup writes it. For an encrypted backup or more ' +
       'options, use pontoon restore. To store any other file as the value of a key, use pontoon put.';
-    await ask(title, [warning(`Nothing was imported: ${error.message}.`), el('p', {}, advice)]);
+    const content = [warning(`Nothing was imported: ${error.message}.`)];
+    if (badFileStatuses.includes(error.status)) content.push(el('p', {}, advice));
+    await ask(title, content);
     return null;
   }
 }
