@@ -45,14 +45,14 @@ func TestStreamIsInRevisionOrder(t *testing.T) {
 	w.want("1@8 put b=:8", "0@9 put a=:9", "1@10 put b=:10", "-1@10")
 }
 
-// Even a stream that has fallen behind sends a flag after the settings that were written before it.
+// Even a stream that has fallen behind sorts its messages by the revisions in their headers.
 func TestMergedMessagesAreInOrder(t *testing.T) {
 	n := serve(t)
 	w := n.openAll(t, "fs")
-	n.Apply(putAll(strings.Repeat("s", 3*maxMerged) + "f")...)
+	n.Apply(putAll(strings.Repeat("s", 2*maxMerged) + "f" + strings.Repeat("s", maxMerged))...)
 	messages := strings.Split(w.drain(), "; ")
-	if len(messages) != 4 || !strings.Contains(messages[3], "put f") {
-		t.Errorf("the watches received %q, want three messages with settings, and then the flag", messages)
+	if len(messages) != 4 || !strings.Contains(messages[2], "put f") {
+		t.Errorf("the watches received %q, want two messages with settings, the flag, and the remaining settings", messages)
 	}
 }
 
