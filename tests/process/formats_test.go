@@ -134,8 +134,9 @@ func (u *upgrade) awaitVoter(id int) {
 
 // missingFormat follows the advice for a member whose only snapshot looks the same in both formats.
 func (u *upgrade) missingFormat() {
-	u.compareData()
-	u.compareData() // the first checkpoint after a start is not compared
+	for range 3 { // the first checkpoint is not compared, and three entries may be the members' announcements
+		u.compareData()
+	}
 	u.Procs[1].Stop()
 	harness.Must(u.T, os.Remove(filepath.Join(u.DataDir(1), "format")))
 	u.Binary = u.current

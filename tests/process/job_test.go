@@ -242,8 +242,7 @@ func TestBackupRefusesTerminal(t *testing.T) {
 	run(2, "", "backup", device).WantLog("omit -t")
 }
 
-// A user at a terminal must confirm a restore into an emptied store, even if the backup comes from a pipe. Other
-// character devices do not count as terminals.
+// A restore from a pipe cannot ask for confirmation. It needs --yes even for an emptied store, with or without a terminal.
 func TestPipedRestoreOnTerminal(t *testing.T) {
 	t.Parallel()
 	_, device := newTerminal(t)
@@ -251,13 +250,14 @@ func TestPipedRestoreOnTerminal(t *testing.T) {
 	s.run(0, "", "put", "k", "v")
 	s.run(0, ".*", "backup", "all.ndjson")
 	s.run(0, "", "del", "k")
-	restore := func(stderr string) *harness.Process {
-		const script = `cat all.ndjson | "$0" restore - 2>"$1"`
-		return harness.Run(t, harness.Command(s.Dir, s.env, "sh", "-c", script, s.Binary, stderr))
+	restore := func(stderr, flags string) *harness.Process {
+		const script = `cat all.ndjson | "$0" restore - $2 2>"$1"`
+		return harness.Run(t, harness.Command(s.Dir, s.env, "sh", "-c", script, s.Binary, stderr, flags))
 	}
 
-	restore(device).WantExit(1)
+	restore(device, "").WantExit(1)
+	restore("/dev/zero", "").WantExit(1)
 	s.run(4, "", "get", "k")
-	restore("/dev/zero").WantExit(0)
+	restore(device, "--yes").WantExit(0)
 	s.run(0, "v", "get", "k")
 }

@@ -82,7 +82,7 @@ func TestOldData(t *testing.T) {
 		s.DeleteData(id)
 	}
 	create()
-	s.Spawn(4, "--join").WantFailure(1, "choose another --data-dir")
+	s.Spawn(4, "--join").WantFailure(1, "move the directory away first")
 	old := s.Spawn(4)
 	s.Procs[1].WaitForLog("a peer of another cluster")
 	for id := 1; id <= 3; id++ {
