@@ -50,5 +50,5 @@
 // No release has been published yet. To import this package, add your clone of the
 // repository to the go.mod of your program:
 //
-//	go mod edit -require=pontoon@v0.0.0 -replace=pontoon=$HOME/pontoon
+//	go mod edit -require=pontoon@v0.0.0 -replace=pontoon=$HOME/pontoon && go get pontoon/client@v0.0.0
 package client

@@ -5,7 +5,7 @@
 // clone of Pontoon, which you need because no release has been published yet.
 //
 //	go mod init example
-//	go mod edit -require=pontoon@v0.0.0 -replace=pontoon=$HOME/pontoon
+//	go mod edit -require=pontoon@v0.0.0 -replace=pontoon=$HOME/pontoon && go get pontoon/client@v0.0.0
 //	go run pontoon.go put app/color blue
 //	go run pontoon.go get app/color
 //	go run pontoon.go watch app/
