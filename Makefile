@@ -104,7 +104,7 @@ pictures: ## update the screenshots in docs from a running demo; needs Chromium
 module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 	tools/set-module-path.sh '$(MODULE)'
 
-etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
+etcd: ## run the tests that were written for etcd: SUITE=differences, for example; docs/contributing/testing.md lists the suites
 	go run -C tests/etcd . $(SUITE)
 
 compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 30 minutes; RUN selects tests

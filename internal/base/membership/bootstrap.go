@@ -11,7 +11,7 @@ import (
 
 // How members create a new cluster: each member in --cluster draws a random instance ID once and
 // keeps it in its data directory. A member without data repeatedly asks all others for theirs. See
-// docs/decisions/beginning.md for the rationale.
+// docs/decisions/membership.md for the rationale.
 
 // Bootstrap returns the table of a new cluster, or nil if it cannot be created yet. first and
 // second contain the instance IDs of the members without data, by member ID, from two consecutive

@@ -4,7 +4,7 @@
 //	The data comes first. History, old files and backups use only spare room, and give it up before a write is rejected.
 //
 // The package only calculates; package quota measures the usage and acts on the results. All sizes are in bytes. See
-// docs/decisions/space.md for the rationale.
+// docs/decisions/state.md for the rationale.
 package space
 
 // Unlimited is a limit that no store reaches.

@@ -13,7 +13,7 @@ import (
 	"pontoon/client"
 )
 
-// Result is the result of a run. docs/contributing/bench.md explains the fields of its JSON.
+// Result is the result of a run. docs/operations.md explains the fields of its JSON.
 type Result struct {
 	Options         Options            `json:"options"`
 	MeasuredSeconds float64            `json:"measured_seconds"` // until the last request finished

@@ -10,7 +10,7 @@ import "encoding/binary"
 // trusted certificate authorities, which each member reads from its files. A member therefore proposes an
 // OpCredentialsChanged after these files have changed. From then on, the state machine refuses all commands that were
 // checked earlier, on any member. The members that proposed them check the credentials again and, if the credentials
-// are still valid, repeat the proposals. See docs/decisions/access.md for the rationale.
+// are still valid, repeat the proposals. See docs/decisions/state.md for the rationale.
 type CheckedCredentials struct {
 	// Secret is the SecretID of the token's secret. It is zero if the client used a certificate, the root token or no
 	// token.

@@ -4,7 +4,7 @@ import "cmp"
 
 // MaxLag returns how far the state's clock may lag the leader's, beyond the usual few heartbeats, given the time left
 // until a deadline. Both are in milliseconds. Code that promises how much time is left must subtract it. See "Rare
-// advances" in docs/decisions/time.md for the rule.
+// advances" in docs/decisions/state.md for the rule.
 func MaxLag(left int64) int64 {
 	const lag = 10_000
 	const distant = 70_000

@@ -17,7 +17,7 @@ import (
 // one that is running.
 //
 // After a failure, raft tries again at the next heartbeat. The cause may last all night, and each attempt reads all
-// data. So raft learns of a failure only after a pause; docs/decisions/retries.md gives the reasons.
+// data. So raft learns of a failure only after a pause; docs/decisions/raft.md gives the reasons.
 
 const (
 	// MaxSnapshotPause is the longest pause between a failed transfer and the next one.

@@ -236,7 +236,7 @@ func (r *Rules) measure() {
 
 // decideOverlap decides whether a batch of reads or writes waits for the previous one (group commit), or overlaps it.
 // Waiting makes batches larger, which saves CPU time. That pays off only while work waits longer for a CPU than for the
-// network and the disk. See docs/decisions/optimizations.md.
+// network and the disk. See docs/decisions/raft.md.
 func (r *Rules) decideOverlap() {
 	cpuWait := max(minOverlap, r.latency.roundTrips.spread())
 	readWait := r.latency.roundTrips.min()

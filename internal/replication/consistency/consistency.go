@@ -17,7 +17,7 @@
 // majority has diverged. It serves no requests until a restart or a snapshot from the leader gives it a new state. It
 // still votes and stores the log, which is not affected.
 //
-// All input comes from the log, so every replica reaches the same conclusion. See docs/decisions/consistency.md for the
+// All input comes from the log, so every replica reaches the same conclusion. See docs/decisions/raft.md for the
 // rationale.
 package consistency
 

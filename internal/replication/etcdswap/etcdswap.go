@@ -11,5 +11,5 @@
 //  4. The chosen member creates a new cluster with its data and etcd's member list. The others join it without data.
 //
 // The package does not use the network. Package join exchanges the ballots and performs the last step. See
-// docs/decisions/swap.md for the rationale.
+// docs/decisions/membership.md for the rationale.
 package etcdswap

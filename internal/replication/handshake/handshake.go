@@ -10,7 +10,7 @@
 // All messages that a peer accepts between two of its own starts therefore belong to one history of the member's disk.
 // To this peer, a rollback is either an ordinary restart or a permanent failure, and raft tolerates both.
 //
-// Package storage records a retirement, and package join replaces the member. docs/decisions/recovering.md explains the
+// Package storage records a retirement, and package join replaces the member. docs/decisions/membership.md explains the
 // design, and the tests of this package check it exhaustively.
 package handshake
 

@@ -18,7 +18,7 @@ import (
 )
 
 // If a majority is permanently lost, an operator can force a new cluster from one member. See
-// docs/decisions/recovering.md for the rationale.
+// docs/decisions/membership.md for the rationale.
 //
 // The member keeps its entire log. Entries that remove the other members are appended, and all
 // entries count as committed. The next start applies them as usual. Only the cluster ID changes. It

@@ -11,7 +11,7 @@ import (
 )
 
 // A member that has lost data retires, and a successor with a new ID takes over its directory
-// (docs/decisions/recovering.md). Each step can be repeated after a crash:
+// (docs/decisions/membership.md). Each step can be repeated after a crash:
 //
 //  1. Retire writes the file "retired". Load refuses the directory while this file exists. All other files stay where
 //     they are until the cluster has accepted a successor.
