@@ -40,8 +40,18 @@ func (r *Recorder) LeaveFormat12() bool {
 
 // withOrder returns a copy of a block in format 12 in which each event has the Order zero.
 func (b *block) withOrder() block {
-	next := newBlock(b.blockTotals, slices.Clip(b.authors), slices.Clip(b.bases), []page{{revision: b.first}})
-	next.rewrites = slices.Clip(b.rewrites)
+	next := b.clone()
+	next.format12 = false
+	next.index = new(keyIndex[packedEvent])
+	next.bookmarks = nil
+	next.pages = nil
+	next.tail = page{revision: b.first}
+	next.tailSum.Reset()
+	next.eventBytes = 0
+	for i := range b.pages {
+		next.sum -= b.pages[i].hash() // the rest of the sum stays, because hashing the records again would be slow
+	}
+
 	latest := slices.Repeat([]int{-1}, len(b.bases))
 	for e := range b.from(0) {
 		e.prev = latest[e.key]
