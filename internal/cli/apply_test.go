@@ -211,3 +211,31 @@ func TestExportThenDiff(t *testing.T) {
 		t.Errorf("only %d exports to a directory have succeeded", directories)
 	}
 }
+
+// endlessExport is an export whose keys never end.
+type endlessExport struct {
+	keys int
+	rest []byte
+}
+
+func (e *endlessExport) Read(p []byte) (int, error) {
+	if len(e.rest) == 0 {
+		e.keys++
+		e.rest = fmt.Appendf(nil, `{"key":"p/%d","value":"%030000d"}`+"\n", e.keys, 0)
+	}
+	n := copy(p, e.rest)
+	e.rest = e.rest[n:]
+	return n, nil
+}
+
+// The refusal must arrive before the member closes the connection, although the client is still sending.
+func TestApplyEndlessSource(t *testing.T) {
+	t.Parallel()
+	c := pontoontest.Start(t).Client
+	for range 5 {
+		_, err := c.Apply(t.Context(), "p/", &endlessExport{}, nil)
+		if err == nil || !strings.Contains(err.Error(), "one transaction is limited") {
+			t.Fatalf("Apply returned %v, want the limit of a transaction", err)
+		}
+	}
+}

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"context"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"strings"
 	"time"
@@ -64,7 +63,7 @@ func (c *Call) serveApply() error {
 	}
 	return c.inImportSlot(func() error {
 		if err := a.readSource(); err != nil {
-			a.abandonBody()
+			c.abandonBody()
 			return err
 		}
 		revision, changes, err := a.run()
@@ -113,15 +112,6 @@ func (a *applyCall) readSource() error {
 		return err
 	}
 	return a.End()
-}
-
-// abandonBody keeps an error from waiting for the rest of a body that may have gigabytes (see Call.drain).
-func (a *applyCall) abandonBody() {
-	if c := a.c; c.bodyPending && c.bodyBegun {
-		c.setReadDeadline(time.Now().Add(drainTime))
-		_, _ = io.Copy(io.Discard, c.r.Body) // the request has already failed
-		c.bodyPending = false
-	}
 }
 
 // run returns the changes, and the revision at which the keys matched the source or, in a dry run, were compared.

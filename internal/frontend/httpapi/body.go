@@ -237,6 +237,27 @@ func (c *Call) drain() {
 	c.bodyPending = false
 }
 
+// abandonBody keeps an error from waiting for the rest of a body that may have gigabytes. ServeHTTP then calls linger.
+func (c *Call) abandonBody() {
+	if !c.bodyPending || !c.bodyBegun {
+		return
+	}
+	c.bodyPending = false
+	c.bodyAbandoned = true
+	if c.r.ProtoMajor == 1 {
+		c.w.Header().Set("Connection", "close")
+	}
+}
+
+// linger sends the response, and discards the body for a moment. Closing the connection at once would reset it, and a
+// client that is still sending would never see the response.
+func (c *Call) linger() {
+	if http.NewResponseController(c.w).Flush() == nil {
+		c.setReadDeadline(time.Now().Add(drainTime))
+		_, _ = io.Copy(io.Discard, c.r.Body) // the request has already failed
+	}
+}
+
 // readMemberID reads a positive number of up to 64 bits.
 func readMemberID(r *kvjson.Reader) (uint64, error) {
 	const want = "a member ID, which is a whole number from 1"
