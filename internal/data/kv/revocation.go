@@ -74,7 +74,7 @@ func (ts *tokens) revoke(name string, wall int64) {
 		if wall >= earliestWall {
 			continue
 		}
-		if _, inUse := ts.byName.Get(other); !inUse {
+		if _, inUse := ts.get(other); !inUse {
 			earliest = other
 			earliestWall = wall
 		}

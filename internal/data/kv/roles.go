@@ -38,7 +38,7 @@ func (r *roleGrants) grantEnd(key string, write bool) (end string, ok bool) {
 func (ts *tokens) rolesOf(user *Token) []*roleGrants {
 	roles := make([]*roleGrants, 0, len(user.Roles))
 	for _, name := range user.Roles {
-		if role, ok := ts.byName.Get(RolePrefix + name); ok {
+		if role, ok := ts.get(RolePrefix + name); ok {
 			roles = append(roles, role.searchable)
 		}
 	}

@@ -69,7 +69,7 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 // SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
 // all rights. now is the wall-clock time.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
-	for _, t := range s.tokens.byName.Values() {
+	for _, t := range s.tokens.all() {
 		if !r.Includes(&t.Rights) {
 			continue
 		}
@@ -148,7 +148,7 @@ func requiredTokens(saved []SavedToken) bool {
 
 // isMissing reports whether no existing token has the saved token's name.
 func (s *State) isMissing(t SavedToken) bool {
-	_, exists := s.tokens.byName.Get(t.Name)
+	_, exists := s.tokens.get(t.Name)
 	return !exists
 }
 

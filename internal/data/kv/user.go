@@ -133,13 +133,13 @@ func (t *Token) isRole() bool { return strings.HasPrefix(t.Name, RolePrefix) }
 
 // Role returns the grants of a role, which must not be modified, and whether it exists.
 func (s *State) Role(name string) ([]Grant, bool) {
-	t, ok := s.tokens.byName.Get(RolePrefix + name)
+	t, ok := s.tokens.get(RolePrefix + name)
 	return t.Rights.Grants, ok
 }
 
 // Roles returns the names of all roles, sorted.
 func (s *State) Roles() (names []string) {
-	s.tokens.byName.Ascend(RolePrefix, func(name string, t token) bool {
+	s.tokens.byName.Ascend(RolePrefix, func(name string, t *token) bool {
 		if t.isRole() {
 			names = append(names, name[len(RolePrefix):])
 		}
@@ -205,7 +205,7 @@ func (t *Token) DropPassword() {
 // passwords, so the unchecked ones are dropped.
 func (s *State) requireTokens(c *Command) {
 	if c.Revised && !s.tokens.required {
-		for _, t := range s.tokens.byName.Values() {
+		for _, t := range s.tokens.all() {
 			if t.HasUncheckedPassword() {
 				t.DropPassword()
 				s.tokens.replace(t) // always fits, because the size stays the same
@@ -254,7 +254,7 @@ func (s *State) changeUser(c *Command) Refusal {
 		}
 	}
 
-	user, exists := s.tokens.byName.Get(change.User)
+	user, exists := s.tokens.get(change.User)
 	if !exists || user.isRole() {
 		return RefusedNoUser
 	}
@@ -303,7 +303,7 @@ func (s *State) deleteRole(c *Command) Refusal {
 	if _, existed := s.tokens.drop(RolePrefix + name); !existed {
 		return RefusedNoRole
 	}
-	for _, t := range s.tokens.byName.Values() {
+	for _, t := range s.tokens.all() {
 		if i, ok := slices.BinarySearch(t.Roles, name); ok {
 			t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
 			s.tokens.replace(t) // always fits, because t has become smaller
@@ -314,7 +314,7 @@ func (s *State) deleteRole(c *Command) Refusal {
 
 // changeRole grants or revokes a permission. The grants of a role are sorted by their first key.
 func (s *State) changeRole(a *AuthChange) Refusal {
-	role, exists := s.tokens.byName.Get(RolePrefix + a.Role)
+	role, exists := s.tokens.get(RolePrefix + a.Role)
 	if !exists {
 		return RefusedNoRole
 	}
