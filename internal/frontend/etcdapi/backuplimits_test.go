@@ -148,7 +148,8 @@ func throughBackup(t *testing.T, s *kv.State) *kv.State {
 	}
 	w := httptest.NewRecorder()
 	handler := httpapi.New(n, httpapi.Routes{}, limits, who, httpapi.NewMetrics(registry, who), registry, zap.NewNop())
-	handler.ServeHTTP(w, httptest.NewRequest("POST", "/v1/kv?restore=true", bytes.NewReader(backup)))
+	const target = "/v1/kv?restore=true&allow_anonymous=true" // the new cluster is open until it has the backup's users
+	handler.ServeHTTP(w, httptest.NewRequest("POST", target, bytes.NewReader(backup)))
 	if w.Code != 200 {
 		t.Fatalf("the restore returned %d %.500s, want 200", w.Code, w.Body)
 	}
