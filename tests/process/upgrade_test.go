@@ -127,11 +127,14 @@ func init() {
 ${0}
 	99: {},`},
 	{File: "../../internal/data/kv/state.go", Before: `(?m)^type State struct \{$`, After: `${0} hasNewField bool`},
-	{File: "../../internal/data/kv/snapshot.go", Before: `s.codeTotals\(c, &retention\)`, After: `${0}
-	if s.hasNewField {
-		c.Bool(&s.hasNewField)
-	}`},
-	{File: "../../internal/data/kv/snapshot.go", Before: `s.codeTotals\(in, &b.retention\)`, After: `${0}
+	{File: "../../internal/data/kv/snapshot.go", Before: `out.encode\(partHash, hash.code\)`, After: `
+	out.encode(partHash, func(c *codec.Coder) {
+		hash.code(c)
+		if s.hasNewField {
+			c.Bool(&s.hasNewField)
+		}
+	})`},
+	{File: "../../internal/data/kv/snapshot.go", Before: `b.hash.code\(in\)`, After: `${0}
 	if rest := *in; rest.End() != nil {
 		in.Bool(&s.hasNewField)
 	}`},
