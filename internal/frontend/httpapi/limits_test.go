@@ -57,9 +57,9 @@ These are the limits of the [HTTP API](api.md).
 ## Members
 
 The following limits apply to each member. If a member has less than %s of memory, the %s limits drop to a
-sixteenth of that memory. [A token can use at most half](decisions/limits.md#tokens) of each limit on requests,
-connections, memory, watches, exports and imports, so that other tokens can still use the member. This restriction does
-not apply to the [root token](security.md#enable-tls-and-authentication), for which some capacity is reserved, or to clusters without
+sixteenth of that memory. A token can use at most half of each limit on requests, connections, memory, watches, exports
+and imports, so that other tokens can still use the member. This restriction does not apply to the
+[root token](security.md#enable-tls-and-authentication), for which some capacity is reserved, or to clusters without
 tokens. A single large response may exceed the memory limit if no other response needs memory.
 
 %s`
@@ -144,7 +144,7 @@ func memberLimits() []limitRow {
 		{
 			"HTTP/1.1 responses with status 429 on one port",
 			countText(conns.MaxRefusalRate) + " per second",
-			"refused connections are [paused](decisions/limits.md#clients-that-retry-at-once)",
+			"refused connections are paused",
 		},
 		{
 			"time without a request on an HTTP connection",
@@ -163,7 +163,7 @@ func memberLimits() []limitRow {
 		{"memory for HTTP/2 requests, with their headers", memory, "the request is reset"},
 		{
 			"open watches and long polls; etcd's API has [its own limit](etcd-reference.md#number-of-watches)",
-			countText(access.MaxWatches) + "; they also [leave room](decisions/limits.md#waiters) for other requests",
+			countText(access.MaxWatches) + "; they also leave room for other requests",
 			"429",
 		},
 		{"memory for the queues of all watches", memory, "`overflow` for watches with more than an equal share"},
@@ -184,7 +184,7 @@ func memberLimits() []limitRow {
 		{
 			fmt.Sprintf("memory for responses above %s that clients have not read yet", sizeText(smallResponse)),
 			memory,
-			"watches wait; [reads wait](decisions/limits.md#bursts-of-reads) until their timeout; otherwise 429",
+			"watches wait; reads wait until their timeout; otherwise 429",
 		},
 	}
 }
