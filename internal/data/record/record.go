@@ -93,6 +93,13 @@ func (r Record) Key() string {
 	return string(r[size : size+int(n)])
 }
 
+// ModRevision returns Entry().ModRevision, without decoding the rest.
+func (r Record) ModRevision() int64 {
+	keyLen, keyStart := binary.Uvarint(r.Bytes())
+	revision, _ := binary.Uvarint(r.Bytes()[keyStart+int(keyLen):])
+	return int64(revision)
+}
+
 // Entry decodes the record. Key and value share its memory.
 func (r Record) Entry() Entry {
 	if r == None {
