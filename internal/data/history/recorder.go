@@ -39,6 +39,9 @@ func (r *Recorder) Add(prev, next record.Record) {
 	r.changes = append(r.changes, event{prev: prev, next: next})
 }
 
+// Expect makes room for n more calls of Add, which would otherwise copy a large revision several times.
+func (r *Recorder) Expect(n int) { r.changes = slices.Grow(r.changes, n) }
+
 // Finish turns the added changes into the events of a revision, and reports whether there were any changes. If a key
 // was changed several times, only the net effect remains, at the position of the last change. Revisions must increase.
 func (r *Recorder) Finish(revision int64, author string) bool {
@@ -53,6 +56,7 @@ func (r *Recorder) Finish(revision int64, author string) bool {
 		}
 		slices.SortStableFunc(r.changes, func(a, b event) int { return strings.Compare(a.key(), b.key()) })
 	}
+	r.grow(len(r.changes))
 	for rest := r.changes; len(rest) > 0; {
 		var e event
 		e, rest = mergeFirstKey(rest)
@@ -87,11 +91,17 @@ func mergeFirstKey(changes []event) (merged event, rest []event) {
 	return merged, rest
 }
 
-func (r *Recorder) append(e event) {
-	if len(r.events) == cap(r.events) {
-		r.trimmedSize = 0 // append will copy the remaining events to new memory
+// grow makes room for n more events.
+func (r *Recorder) grow(n int) {
+	if len(r.events)+n > cap(r.events) {
+		r.events = slices.Grow(r.events, n)
+		r.trimmedSize = 0 // only the remaining events were copied
 		r.index = new(keyIndex[*event])
 	}
+}
+
+func (r *Recorder) append(e event) {
+	r.grow(1)
 	e.format12 = r.format12
 	e.hash = e.checksum()
 	r.events = append(r.events, e)

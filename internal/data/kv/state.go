@@ -268,6 +268,7 @@ func (s *State) deleteSpan(span record.Span) []record.Record {
 		deleted = append(deleted, r)
 		return true
 	})
+	s.history.Expect(len(deleted))
 	for _, r := range deleted {
 		s.deleteKey(r.Key())
 	}
