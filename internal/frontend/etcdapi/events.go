@@ -4,6 +4,7 @@ import (
 	"iter"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/history"
 )
@@ -22,9 +23,8 @@ type eventMessage struct {
 	fragments     []fragment // The message is sent once for each of these.
 	current       fragment   // The fragment being sent.
 
-	// These belong to append. As local variables, they would be allocated for each message.
-	encoded []byte
-	visited int // number of events
+	encoded []byte // The result of append. As a local variable, it would be allocated for each message.
+	visited int    // The number of events that append has read, in all fragments so far.
 }
 
 // fragment selects the events first to next-1 of an eventMessage.
@@ -40,6 +40,7 @@ func (m *eventMessage) load(w *oneWatch, events iter.Seq[*history.Event], cache 
 	m.events = events
 	m.cache = cache
 	m.fragments = m.fragments[:0]
+	m.visited = 0
 	events(m.measure)
 }
 
@@ -61,16 +62,44 @@ func (m *eventMessage) measure(e *history.Event) (more bool) {
 	return true
 }
 
+// sendFragments calls send once for each fragment, in order. Each continues to read where the previous one stopped,
+// because reading from the start again would take quadratic time.
+func (m *eventMessage) sendFragments(send func(proto.Message)) {
+	if len(m.fragments) > 1 {
+		next, stop := iter.Pull(m.events)
+		defer stop()
+		m.events = remaining(next)
+	}
+	for i, f := range m.fragments {
+		m.current = f
+		m.Fragment = i < len(m.fragments)-1
+		m.watch.quiet = false
+		send(m)
+	}
+}
+
+// remaining returns the events that next has not returned yet.
+func remaining(next func() (*history.Event, bool)) iter.Seq[*history.Event] {
+	return func(yield func(*history.Event) bool) {
+		for {
+			e, ok := next()
+			if !ok || !yield(e) {
+				return
+			}
+		}
+	}
+}
+
 // unload lets the garbage collector free the events and the watch.
 func (m *eventMessage) unload() {
 	m.watch = nil
 	m.events = nil
 }
 
-// append appends the encoded events of the current fragment. They are the last field of a pb.WatchResponse.
+// append appends the encoded events of the current fragment, which are the last field of a pb.WatchResponse. It can be
+// called only once for each fragment.
 func (m *eventMessage) append(data []byte) []byte {
 	m.encoded = data
-	m.visited = 0
 	m.events(m.encode)
 	data = m.encoded
 	m.encoded = nil
@@ -80,7 +109,7 @@ func (m *eventMessage) append(data []byte) []byte {
 // encode appends an event to m.encoded if it belongs to the current fragment.
 func (m *eventMessage) encode(e *history.Event) (more bool) {
 	switch {
-	case m.visited < m.current.first: // it was sent in an earlier fragment
+	case m.visited < m.current.first: // it belongs to a fragment that could not be sent
 	case m.cache != nil:
 		m.encoded = append(m.encoded, m.cache.encode(e, m.watch.prev)...)
 	default:
