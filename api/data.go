@@ -1,11 +1,13 @@
 package api
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -109,7 +111,7 @@ func (e Entry) MarshalJSON() ([]byte, error) { return e.AppendJSON(nil), nil }
 type jsonEntry struct {
 	Key            *string   `json:"key"`
 	KeyB64         []byte    `json:"key_b64"`
-	Value          *string   `json:"value"`
+	Value          textBytes `json:"value"`
 	ValueB64       []byte    `json:"value_b64"`
 	CreateRevision int64     `json:"create_revision"`
 	ModRevision    int64     `json:"mod_revision"`
@@ -120,6 +122,15 @@ type jsonEntry struct {
 	Protected      bool      `json:"protected"`
 	Deleted        bool      `json:"deleted"`
 	Time           time.Time `json:"time"`
+}
+
+// textBytes is the content of a JSON string, whereas a []byte is base64. It is nil only if there is no string.
+type textBytes []byte
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (t *textBytes) UnmarshalText(text []byte) error {
+	*t = append(textBytes{}, text...)
+	return nil
 }
 
 // UnmarshalJSON implements json.Unmarshaler. It ignores unknown fields, which later versions may add.
@@ -151,7 +162,7 @@ func (e *Entry) set(raw *jsonEntry) (err error) {
 		e.Key = *raw.Key
 	}
 	if raw.Value != nil {
-		e.Value = []byte(*raw.Value)
+		e.Value = raw.Value
 	}
 
 	e.TTL, err = time.ParseDuration(cmp.Or(raw.TTL, "0s"))
@@ -180,6 +191,8 @@ func (l *List) UnmarshalJSON(data []byte) error {
 		*plain
 		Items []jsonEntry `json:"items"`
 	}{plain: (*plain)(l)}
+	// This is only an estimate. Without it, growing the slice would allocate five times its final size.
+	raw.Items = slices.Grow(raw.Items, bytes.Count(data, []byte(`{"key`)))
 	if err := json.Unmarshal(data, &raw); err != nil || raw.Items == nil {
 		return err
 	}

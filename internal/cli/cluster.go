@@ -294,7 +294,7 @@ func (c *call) print(v any, text string) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprint(c.OutOrStdout(), text)
+	_, err = io.WriteString(c.OutOrStdout(), text)
 	return err
 }
 
