@@ -13,7 +13,8 @@ import (
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
-	"pontoon/internal/data/undo"
+	planning "pontoon/internal/data/undo"
+	"pontoon/internal/frontend/undo"
 )
 
 // This file implements the calls that show what has happened: reads at a time, and lists of the latest changes.
@@ -38,7 +39,7 @@ func (c *Call) resolveTime() error {
 	}
 	c.read.Revision = h.RevisionAt(c.opt.at)
 	if c.read.Revision == 0 {
-		return beyondHistory(h)
+		return undo.BeyondHistory(h)
 	}
 	return nil
 }
@@ -53,22 +54,6 @@ func (c *Call) checkTime() error {
 		Err:    errs.FutureRevision,
 		Hint:   "check the time zone, and the clocks",
 		Detail: "the time is in the future; on this member, it is " + now.UTC().Format(time.RFC3339),
-	}
-}
-
-// beyondHistory returns the error for a time or revision that is older than the history.
-func beyondHistory(h history.History) *errs.Error {
-	detail := fmt.Sprintf("the history only reaches back to revision %d", h.Compacted())
-	if h.Compacted() == 0 {
-		detail = "the history reaches back to the empty store at revision 1"
-	}
-	if t := h.FirstTime(); !t.IsZero() {
-		detail += ", and its timestamps to " + t.Add(time.Second).Format(time.RFC3339)
-	}
-	return &errs.Error{
-		Err:    &errs.CompactedError{Compact: h.Compacted()},
-		Detail: detail,
-		Hint:   "choose a later moment; to bring back older keys from a backup, use pontoon undo",
 	}
 }
 
@@ -120,7 +105,7 @@ func (c *Call) listChanges() error {
 			return err
 		}
 		if c.read.Revision != 0 && c.read.Revision < h.Compacted() {
-			return beyondHistory(h)
+			return undo.BeyondHistory(h)
 		}
 		log, err := c.changeLog(h, keys)
 		if err != nil {
@@ -139,8 +124,8 @@ func (c *Call) listChanges() error {
 }
 
 // selection returns the keys that the options key, prefix and match select. It is empty if there are no such options.
-func (c *Call) selection() (undo.Selection, error) {
-	keys := undo.Select(c.opt.watchKeys, c.opt.watchPrefixes, c.opt.patterns)
+func (c *Call) selection() (planning.Selection, error) {
+	keys := planning.Select(c.opt.watchKeys, c.opt.watchPrefixes, c.opt.patterns)
 	if len(keys) > maxTerms {
 		return nil, badRequest(fmt.Sprintf("select at most %d keys, prefixes or patterns", maxTerms))
 	}
@@ -149,12 +134,12 @@ func (c *Call) selection() (undo.Selection, error) {
 
 // changeLog returns the changes in h that the request selects and that the client may read. An empty selection means
 // all keys.
-func (c *Call) changeLog(h history.History, keys undo.Selection) (*undo.Log, error) {
+func (c *Call) changeLog(h history.History, keys planning.Selection) (*planning.Log, error) {
 	readable := c.req.Token.Rights.Readable()
 	if err := c.req.CheckRead(readable...); err != nil { // so that the request ends if the client loses a right
 		return nil, err
 	}
-	return &undo.Log{
+	return &planning.Log{
 		History:    h,
 		Readable:   func(key string) bool { return contains(readable, key) },
 		Keys:       keys,
