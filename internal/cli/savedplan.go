@@ -150,7 +150,10 @@ func (b *planBatch) sendAll(lines *selectedLines, wanted func(backupfile.Line) b
 		if l.Key == "" || !lines.keys.Has(l.Key) || !wanted(l) {
 			return nil
 		}
-		b.body = fmt.Appendf(b.body, "%s\n", l.Raw)
+		if b.body == nil { // the previous request may still be reading its own
+			b.body = make([]byte, 0, planBatchBytes+backupfile.BufferSize)
+		}
+		b.body = append(append(b.body, l.Raw...), '\n')
 		b.items++
 		b.request.noteApplied(l.Key)
 		if len(b.body) < planBatchBytes {

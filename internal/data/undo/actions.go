@@ -90,13 +90,14 @@ func (l *Log) lists(c *history.KeyChange) bool {
 type grouper struct {
 	log      *Log
 	rowsLeft int            // how many more rows may be started
-	marked   map[int64]bool // revisions that set row.marked
+	marked   map[int64]bool // revisions that set row.marked; if there are any, no row is started before the first
 	emit     func(*row)     // called for each complete row, in no particular order
 
 	open []*row // the rows that an earlier revision can still join; at most one for each pattern
 }
 
 func (g *grouper) run(to int64) error {
+	marksLeft := len(g.marked)
 	err := g.log.backward(Range{Last: to}, func(r *history.Revision) bool {
 		at := g.log.History.Time(r.Number)
 		p := patternOf(r)
@@ -108,6 +109,12 @@ func (g *grouper) run(to int64) error {
 		keep(r, g.log.lists)
 		if len(r.Changes) > 0 {
 			g.add(r, p, at)
+		}
+		if g.marked[r.Number] {
+			marksLeft--
+			if marksLeft == 0 {
+				g.rowsLeft = 0
+			}
 		}
 		return g.rowsLeft > 0 || len(g.open) > 0
 	})

@@ -170,6 +170,21 @@ func TestActionsInManyFolders(t *testing.T) {
 	}
 }
 
+func TestCandidatesGroupOnlyRecentRevisions(t *testing.T) {
+	const writes = 100
+	s := newState(t, strings.Repeat("0 al a=; ", writes)+"9 al -a", false)
+	l := newLog(s)
+	read := 0
+	l.Stop = func() error {
+		read++
+		return nil
+	}
+	found, err := l.Candidates(viewAt(t, s, 0))
+	if want := writes + 10; err != nil || !found.Certain || read > want {
+		t.Errorf("Candidates read %d revisions, Certain is %v, error %v; want at most %d, and true", read, found.Certain, err, want)
+	}
+}
+
 func TestCandidates(t *testing.T) {
 	var routine string
 	for i := range 20 {

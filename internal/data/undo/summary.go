@@ -22,7 +22,7 @@ func (s *summary) has(key string) bool { return s.keys[xxhash.Sum64String(key)] 
 // prepend adds an earlier revision, which has at least one change.
 func (s *summary) prepend(r *history.Revision, at time.Time) {
 	if s.keys == nil {
-		s.keys = map[uint64]bool{}
+		s.keys = make(map[uint64]bool, len(r.Changes))
 		s.scope = scope{prefix: r.Changes[0].Key, isKey: true}
 		s.LastRevision = r.Number
 		s.LastTime = at

@@ -176,7 +176,9 @@ func (u *Finder) before(log *planning.Log, change planning.Range) (source planni
 	u.Plan.Revision = change.First - 1
 	u.Plan.Time = log.History.Time(u.Plan.Revision)
 	u.Plan.Change, source, err = log.Before(change)
-	u.Together = log.BelongsTogether(u.Plan.Change)
+	if u.Apply != nil { // it reads the change again, and does not affect the plan
+		u.Together = log.BelongsTogether(u.Plan.Change)
+	}
 	if u.Plan.Change != nil && log.MayStartEarlier(u.Plan.Change) {
 		u.warn("The history may have dropped the beginning of this change. " +
 			"To get those keys from a backup, use pontoon undo --prefix P --to TIME, with an earlier time.")
