@@ -1,9 +1,11 @@
 package etcdsnap
 
 import (
+	"bytes"
 	"encoding/binary"
 	"hash/fnv"
 	"io"
+	"slices"
 )
 
 // This file writes a bbolt database (version 2 of the format) sequentially. The bbolt library needs a file, but a
@@ -44,13 +46,13 @@ type element struct {
 // database writes the pages of a database. Buckets, and the keys in each, must be added in ascending order. After an
 // error, it writes nothing.
 type database struct {
-	out   io.Writer
+	out   io.Writer // nil if the pages are only counted
 	stop  func() error
 	err   error
 	pages uint64 // written so far
 
 	leaf     []element // not written yet
-	values   []byte    // copies of the values in leaf
+	data     []byte    // the keys and values in leaf
 	leafSize int       // in bytes, excluding the page header
 	leaves   []element // of the current bucket
 	buckets  []element
@@ -75,22 +77,29 @@ func (d *database) begin(pages uint64) {
 	d.writePage(freelistPage, nil)
 }
 
-// add adds a record to the current bucket, and copies its value. As in bbolt, a leaf takes two records even if they
-// exceed a page.
-func (d *database) add(key, value []byte) {
-	size := headerSize + len(key) + len(value)
+// add adds a copy of a record to the current bucket.
+func (d *database) add(key, value []byte) { copy(d.reserve(key, len(value)), value) }
+
+// reserve adds a record to the current bucket, and returns the memory for its value, which the caller must fill unless
+// the pages are only counted. As in bbolt, a leaf takes two records even if they exceed a page.
+func (d *database) reserve(key []byte, valueSize int) (value []byte) {
+	size := headerSize + len(key) + valueSize
 	if len(d.leaf) >= 2 && size > padding(headerSize+d.leafSize) {
 		d.endLeaf()
 	}
-	d.values = append(d.values, value...)
-	d.leaf = append(d.leaf, element{key: key, value: d.values[len(d.values)-len(value):]})
+	keyStart := len(d.data)
+	valueStart := keyStart + len(key)
+	d.data = slices.Grow(append(d.data, key...), valueSize)[:valueStart+valueSize]
+	value = d.data[valueStart:]
+	d.leaf = append(d.leaf, element{key: d.data[keyStart:valueStart], value: value})
 	d.leafSize += size
+	return value
 }
 
 func (d *database) endLeaf() {
 	d.leaves = append(d.leaves, d.writePage(leafPage, d.leaf))
 	d.leaf = d.leaf[:0]
-	d.values = d.values[:0]
+	d.data = d.data[:0]
 	d.leafSize = 0
 }
 
@@ -117,8 +126,24 @@ func (d *database) endBucket(name []byte) {
 
 // writePage writes a page, and returns the element for its parent.
 func (d *database) writePage(kind uint16, elements []element) element {
-	b := d.header(kind, len(elements))
 	parent := element{child: d.pages}
+	if d.out == nil {
+		size := headerSize
+		for _, e := range elements {
+			size += headerSize + len(e.key) + len(e.value)
+		}
+		d.count(size)
+	} else {
+		d.write(d.encodePage(kind, elements))
+	}
+	if len(elements) > 0 {
+		parent.key = bytes.Clone(elements[0].key)
+	}
+	return parent
+}
+
+func (d *database) encodePage(kind uint16, elements []element) []byte {
+	b := d.header(kind, len(elements))
 	distance := headerSize * len(elements)
 	for _, e := range elements {
 		if kind == leafPage {
@@ -138,11 +163,7 @@ func (d *database) writePage(kind uint16, elements []element) element {
 		b = append(b, e.key...)
 		b = append(b, e.value...)
 	}
-	if len(elements) > 0 {
-		parent.key = elements[0].key
-	}
-	d.write(b)
-	return parent
+	return b
 }
 
 // header begins the next page.
@@ -156,15 +177,18 @@ func (d *database) header(kind uint16, elements int) []byte {
 // write completes the header of a page, pads the page, and writes it.
 func (d *database) write(b []byte) {
 	d.buffer = append(b, make([]byte, padding(len(b)))...)
-	n := len(d.buffer) / pageSize
-	native.PutUint32(d.buffer[12:], uint32(n-1)) // the number of overflow pages
-	d.pages += uint64(n)
+	native.PutUint32(d.buffer[12:], uint32(len(d.buffer)/pageSize-1)) // the number of overflow pages
+	d.count(len(b))
+	if d.out != nil && d.err == nil {
+		_, d.err = d.out.Write(d.buffer)
+	}
+}
 
+// count counts a page of this size in bytes, with its overflow pages.
+func (d *database) count(size int) {
+	d.pages += uint64((size + padding(size)) / pageSize)
 	if d.err == nil {
 		d.err = d.stop()
-	}
-	if d.err == nil {
-		_, d.err = d.out.Write(d.buffer)
 	}
 }
 

@@ -47,14 +47,22 @@ const (
 )
 
 // revisionKey is the key of the change with this number in a revision.
-func revisionKey(revision, change int64) []byte {
-	b := append(binary.BigEndian.AppendUint64(nil, uint64(revision)), '_')
+func revisionKey(revision, change int64) []byte { return appendRevisionKey(nil, revision, change) }
+
+func appendRevisionKey(dst []byte, revision, change int64) []byte {
+	b := append(binary.BigEndian.AppendUint64(dst, uint64(revision)), '_')
 	return binary.BigEndian.AppendUint64(b, uint64(change))
 }
 
 // KeyValue converts an entry to etcd's format. The key and the value are not copied, and must not be changed.
 func KeyValue(e *record.Entry) *mvccpb.KeyValue {
-	return &mvccpb.KeyValue{
+	m := new(mvccpb.KeyValue)
+	setKeyValue(m, e)
+	return m
+}
+
+func setKeyValue(m *mvccpb.KeyValue, e *record.Entry) {
+	*m = mvccpb.KeyValue{
 		Key:            KeyBytes(e.Key),
 		Value:          e.Value,
 		Lease:          e.Lease,

@@ -1,6 +1,7 @@
 package etcdsnap
 
 import (
+	"bufio"
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/server/v3/lease/leasepb"
 	"google.golang.org/protobuf/proto"
 
@@ -19,18 +21,19 @@ import (
 
 // File is a snapshot whose content Write generates on the fly.
 type File struct {
-	start *kv.View // at the oldest revision of the history
-	order []change // of the entries in start
-	stop  func() error
-	pages uint64
+	state   *kv.State
+	start   int64     // the oldest revision of the history
+	initial []version // the entries at start
+	stop    func() error
+	pages   uint64
 
 	authRequired bool
 }
 
-// change identifies an entry, and needs much less memory than the entry itself.
-type change struct {
+// version is a record with its mod revision, so that sorting does not have to decode it.
+type version struct {
 	revision int64
-	key      string
+	record   record.Record
 }
 
 // New returns the snapshot of the data and its history. New and Write call stop regularly, and fail if it returns an
@@ -45,19 +48,50 @@ func New(s *kv.State, authRequired bool, stop func() error) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := v.Prepare(stop); err != nil {
+	initial, err := versionsAt(s, start, stop)
+	if err != nil {
 		return nil, err
 	}
 
-	f := &File{start: v.WithLaterHistory(), stop: stop, authRequired: authRequired || s.NeedsToken()}
-	v.Ascend(record.Span{}, func(e record.Entry) bool {
-		f.order = append(f.order, change{e.ModRevision, e.Key})
-		return true
-	})
-	slices.SortStableFunc(f.order, func(a, b change) int { return cmp.Compare(a.revision, b.revision) })
-
-	f.pages, err = f.writeDatabase(io.Discard) // the first page contains the number of pages
+	f := &File{
+		state:        v.WithLaterHistory().State(),
+		start:        start,
+		initial:      initial,
+		stop:         stop,
+		authRequired: authRequired || s.NeedsToken(),
+	}
+	f.pages, err = f.writeDatabase(nil) // the first page contains the number of pages
 	return f, err
+}
+
+// versionsAt returns the entries that s had at a revision, sorted by mod revision and key. Each of them is either still
+// current, or was replaced by the first later event of its key. A kv.View would have to revert all events in a tree.
+func versionsAt(s *kv.State, revision int64, stop func() error) ([]version, error) {
+	var versions []version
+	addUnlessLater := func(r record.Record) {
+		if modified := r.Entry().ModRevision; modified <= revision {
+			versions = append(versions, version{modified, r})
+		}
+	}
+	for r := range s.Records() {
+		addUnlessLater(r)
+	}
+	for step := range s.History().Rewind(revision, record.Span{}) {
+		if err := stop(); err != nil {
+			return nil, err
+		}
+		if !step.Delete {
+			addUnlessLater(step.Record)
+		}
+	}
+
+	slices.SortFunc(versions, func(a, b version) int {
+		if a.revision != b.revision {
+			return cmp.Compare(a.revision, b.revision)
+		}
+		return cmp.Compare(a.record.Key(), b.record.Key())
+	})
+	return versions, nil
 }
 
 // maxAge limits the archived changes in a snapshot. etcd stores each version in full, so a history of a week could
@@ -88,15 +122,16 @@ func (f *File) Size() int64 { return int64(f.pages)*pageSize + sha256.Size }
 
 // LacksLastChanges reports whether the history lacks even the changes of the last revision. etcd cannot mark these
 // changes as compacted, so a watch that resumes at that revision would silently miss its deletes.
-func (f *File) LacksLastChanges() bool {
-	start := f.start.Revision()
-	return start > 1 && start == f.start.State().Revision()
-}
+func (f *File) LacksLastChanges() bool { return f.start > 1 && f.start == f.state.Revision() }
 
 // Write writes the file to out.
 func (f *File) Write(out io.Writer) error {
 	sum := sha256.New()
-	if _, err := f.writeDatabase(io.MultiWriter(out, sum)); err != nil {
+	pages := bufio.NewWriterSize(io.MultiWriter(out, sum), 32*pageSize) // each write to a pipe switches goroutines
+	if _, err := f.writeDatabase(pages); err != nil {
+		return err
+	}
+	if err := pages.Flush(); err != nil {
 		return err
 	}
 	_, err := out.Write(sum.Sum(nil))
@@ -106,13 +141,16 @@ func (f *File) Write(out io.Writer) error {
 // writer adds etcd's records to a database.
 type writer struct {
 	database
-	revision, change int64  // last key in keyBucket
-	message          []byte // reused, because garbage as large as the data would cause many collections
+	revision, change int64 // last key in keyBucket
+
+	// These are reused, because garbage as large as the data would cause many collections.
+	key   []byte
+	entry mvccpb.KeyValue
 }
 
+// writeDatabase only counts the pages if out is nil.
 func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
-	s := f.start.State()
-	start := f.start.Revision()
+	s, start := f.state, f.start
 	w := writer{database: database{out: out, stop: f.stop}}
 	w.begin(f.pages)
 
@@ -121,8 +159,8 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	}
 	w.addUsers(s, f.authRequired)
 
-	for i := 0; i < len(f.order) && w.err == nil; i++ {
-		e, _ := f.start.Get(f.order[i].key)
+	for i := 0; i < len(f.initial) && w.err == nil; i++ {
+		e := f.initial[i].record.Entry()
 		w.addChange(&e, false)
 	}
 	newValues := func(history.Event, int) (next, prev bool) { return true, false }
@@ -158,20 +196,19 @@ func (w *writer) addChange(e *record.Entry, deleted bool) {
 		w.revision = e.ModRevision
 		w.change = 0
 	}
-	key := revisionKey(w.revision, w.change)
+	w.key = appendRevisionKey(w.key[:0], w.revision, w.change)
 	if deleted {
-		key = append(key, deletionMark)
+		w.key = append(w.key, deletionMark)
 	}
-	w.addMessage(key, KeyValue(e))
+	setKeyValue(&w.entry, e)
+	w.addMessage(w.key, &w.entry)
 }
 
 func (w *writer) addMessage(key []byte, m proto.Message) {
-	value, err := proto.MarshalOptions{}.MarshalAppend(w.message[:0], m)
-	w.message = value
-	if w.err == nil {
-		w.err = err
+	value := w.reserve(key, proto.Size(m))
+	if w.out != nil && w.err == nil {
+		_, w.err = proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(value[:0], m)
 	}
-	w.add(key, value)
 }
 
 // addLeases adds the leases whose IDs are between first and last, inclusive.

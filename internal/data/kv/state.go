@@ -2,6 +2,7 @@ package kv
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/tidwall/btree"
@@ -353,6 +354,11 @@ func (s *State) entry(r record.Record) record.Entry {
 		e.Expires = l.expires
 	}
 	return e
+}
+
+// Records returns the records of all keys, in ascending order of keys.
+func (s *State) Records() iter.Seq[record.Record] {
+	return func(yield func(record.Record) bool) { s.items.walk(record.Span{}, false, yield) }
 }
 
 // Len returns the number of keys.
