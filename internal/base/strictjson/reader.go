@@ -33,16 +33,28 @@ type Reader struct {
 	decoder jsontext.Decoder
 	path    []step // leads to the current value
 	line    int64  // line number in NDJSON, starting at 1, for errors; 0 for plain JSON
+	texts   []byte // the latest strings that had escape sequences, without these
 }
 
-// Reset starts reading data. line is the line number for error messages, or 0 if data is a whole request body.
+// maxReused is the most memory for strings that a Reader keeps for the next text, in bytes.
+const maxReused = 32 << 10
+
+// Reset starts reading data, and invalidates the results of Text. line is the line number for error messages, or 0 if
+// data is a whole request body.
 func (r *Reader) Reset(data []byte, line int64) {
 	r.data = data
 	r.source = *bytes.NewBuffer(data)
 	r.path = r.path[:0]
 	r.line = line
+	r.texts = r.texts[:0]
+	if cap(r.texts) > maxReused {
+		r.texts = nil
+	}
 	r.decoder.Reset(&r.source, jsontext.AllowDuplicateNames(true)) // Object detects them without copying the names
 }
+
+// Size returns the length of the JSON text in bytes. No string in it is longer.
+func (r *Reader) Size() int { return len(r.data) }
 
 // step is one step of a path: a field, or an array element if name is empty.
 type step struct {
@@ -245,7 +257,7 @@ func (r *Reader) Array(read func(i int) error) error {
 	return r.token(jsontext.KindEndArray, "]")
 }
 
-// Text reads a string. The result may share memory with the input.
+// Text reads a string. The result may share memory with the input, and is valid until Reset.
 func (r *Reader) Text() ([]byte, error) { return r.TextAs("a string") }
 
 // TextAs is like Text. If the value is not a string, the error says that want was expected.
@@ -257,7 +269,18 @@ func (r *Reader) TextAs(want string) ([]byte, error) {
 	if bytes.IndexByte(quoted, '\\') < 0 {
 		return quoted[1 : len(quoted)-1], nil
 	}
-	return jsontext.AppendUnquote(nil, quoted) // cannot fail, because the decoder has checked the string
+	if len(quoted) > cap(r.texts)-len(r.texts) {
+		r.texts = slices.Grow([]byte(nil), len(quoted)) // earlier results keep the old memory
+	}
+	start := len(r.texts)
+	r.texts, err = jsontext.AppendUnquote(r.texts, quoted) // cannot fail, because the decoder has checked the string
+	return slices.Clip(r.texts[start:]), err
+}
+
+// SkipText checks a string like Text, but does not decode it.
+func (r *Reader) SkipText() error {
+	_, err := r.raw(jsontext.KindString, "a string")
+	return err
 }
 
 // Integer reads a whole number between least and most.

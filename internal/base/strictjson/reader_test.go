@@ -92,3 +92,35 @@ func mayRefuse(text string) bool {
 	}
 	return false
 }
+
+// Strings with escape sequences share memory that the next text reuses, unless it is large.
+func TestMemoryOfTexts(t *testing.T) {
+	var r Reader
+	var texts [][]byte
+	read := func(data []byte) {
+		texts = texts[:0]
+		r.Reset(data, 0)
+		err := r.Array(func(int) error {
+			text, err := r.Text()
+			texts = append(texts, text)
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	read([]byte(`["\n` + strings.Repeat("x", 2*maxReused) + `"]`))
+	read([]byte(`["\n` + strings.Repeat("x", 100) + `"]`))
+	if cap(r.texts) > maxReused {
+		t.Errorf("the reader keeps %d bytes", cap(r.texts))
+	}
+
+	short := []byte(`["a\n","b\n"]`)
+	if n := testing.AllocsPerRun(10, func() { read(short) }); n > 0 {
+		t.Errorf("a text needs %v allocations, want 0", n)
+	}
+	if first := append(texts[0], '!'); string(first) != "a\n!" || string(texts[1]) != "b\n" {
+		t.Errorf("the strings are %q and %q", first, texts[1])
+	}
+}

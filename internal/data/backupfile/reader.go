@@ -23,12 +23,22 @@ import (
 // Verify reads a backup and checks that it is complete and can be restored. It returns the key count, the token count
 // and the highest revision.
 func Verify(backup io.Reader) (api.Trailer, error) {
-	return Read(backup, func(Line) error { return nil })
+	return ReadKeys(backup, func(Line) error { return nil })
 }
 
 // Read is like Verify, but also calls visit for each line. If visit fails, Read stops and returns that error.
 func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
+	return readBackup(backup, false, visit)
+}
+
+// ReadKeys is a faster Read for callers that ignore the values of entries, which may be empty. It makes the same checks.
+func ReadKeys(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
+	return readBackup(backup, true, visit)
+}
+
+func readBackup(backup io.Reader, skipValues bool, visit func(Line) error) (api.Trailer, error) {
 	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
+	r.json.SkipValues = skipValues
 	err := r.Each(visit)
 	if errors.Is(err, ErrNotExport) {
 		return api.Trailer{}, fmt.Errorf("%w; %s", err, ErrNotExport.Hint)

@@ -2,6 +2,7 @@ package backupfile
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -60,6 +61,27 @@ func TestFilesFromWindows(t *testing.T) {
 		}
 		if !strings.Contains(got, test.want) {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		}
+	}
+}
+
+// Verify does not decode values, but rejects the same ones as Read.
+func TestVerifyChecksValues(t *testing.T) {
+	for value, valid := range map[string]bool{
+		`"value":"a\"\ud83d\ude00"`: true,
+		`"value_b64":"AP8="`:        true,
+		`"value":"\ud83d"`:          false,
+		`"value":"\x"`:              false,
+		"\"value\":\"\xff\"":        false,
+		"\"value\":\"\x00\"":        false,
+		`"value":1`:                 false,
+		`"value_b64":"AP8"`:         false,
+	} {
+		backup := `{"key":"k",` + value + "}\n" + `{"end":true,"items":1,"revision":2}` + "\n"
+		_, want := Read(strings.NewReader(backup), func(Line) error { return nil })
+		_, got := Verify(strings.NewReader(backup))
+		if (got == nil) != valid || fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("%q: Verify returned %v, and Read returned %v; valid: %t", value, got, want, valid)
 		}
 	}
 }

@@ -174,3 +174,14 @@ func jsonText(v any) string {
 	b, _ := json.Marshal(v)
 	return string(b)
 }
+
+// The limit applies to the decoded value, even if values are skipped.
+func TestLimitOfSkippedValue(t *testing.T) {
+	for text, want := range map[string]error{`"a"`: nil, `"\n\n\n\n"`: nil, `"abcde"`: errs.TooLarge} {
+		r := NewReader([]byte(text))
+		r.SkipValues = true
+		if _, err := r.Value(false, 4); !errors.Is(err, want) {
+			t.Errorf("%s: got %v, want %v", text, err, want)
+		}
+	}
+}

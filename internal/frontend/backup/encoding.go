@@ -34,6 +34,9 @@ func decode(stored io.Reader) (content io.Reader, encrypted bool, err error) {
 	if err != nil {
 		return nil, false, err
 	}
+	if magic == `{"` { // the usual case needs no conversion, which would read only 4 KiB at a time
+		return raw, false, nil
+	}
 	var start [2]byte
 	copy(start[:], magic)
 	if hint := etcdsnap.CompressionHint(start); hint != "" {
