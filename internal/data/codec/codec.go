@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"time"
 )
 
@@ -148,11 +149,17 @@ func (c *Coder) String(v *string) {
 	*v = string(b)
 }
 
-// List codes the length of a list, and calls code for each element. When decoding, it appends the elements to v one
-// by one, because the length may be damaged.
+// maxReserved is the number of elements for which List allocates memory before it has decoded them.
+const maxReserved = 1024
+
+// List codes the length of a list, and calls code for each element. When decoding, it appends the elements to v, and
+// allocates only a limited number in advance, because the length may be damaged.
 func List[T any](c *Coder, v *[]T, code func(*T)) {
 	n := len(*v)
 	Number(c, &n)
+	if c.reading && n > 0 {
+		*v = slices.Grow(*v, min(n, c.Remaining(), maxReserved))
+	}
 	for i := 0; i < n && c.err == nil; i++ {
 		if c.reading {
 			*v = append(*v, *new(T))
