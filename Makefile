@@ -19,7 +19,7 @@ MAINTAINER ?=
 export MAINTAINER
 
 .PHONY: help test etcd race lint fuzz stress sweep chaos soak in-use attack bench ci clean sim overload mutants
-.PHONY: prepare-release release release-data generate pictures module-path compare compare-features clients helm docker
+.PHONY: prepare-release release release-data generate pictures module-path compare compare-pauses compare-features clients helm docker
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-16s %s\n", $$1, $$2 }' Makefile
@@ -107,9 +107,13 @@ module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; docs/contributing/testing.md lists the suites
 	go run -C tests/etcd . $(SUITE)
 
-compare: ## measure etcd and Pontoon, and print the table of docs/performance.md: about 30 minutes; RUN selects tests
+compare: ## measure etcd and Pontoon, and print the figures of docs/performance.md: about 40 minutes; RUN selects tests
 	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
-	$(if $(RUN),,$(MAKE) compare-features)
+	$(if $(RUN),,$(MAKE) compare-pauses compare-features)
+
+compare-pauses: ## a part of compare: time the pauses of a swap from etcd, and of an upgrade from format 12
+	go test -C tests/etcd/swap -v -count=3 -run '^TestRollingSwap$$'
+	$(MAKE) bench BENCH=LeaveFormat12 PKG=./internal/data/kv
 
 compare-features: ## the last part of compare: time each feature beside etcd; FEATURES='-only leases' selects some
 	go build -C tests/etcd -o '$(CURDIR)/build/compare/etcd' go.etcd.io/etcd/server/v3

@@ -39,13 +39,17 @@ var table []*row
 // backupCost is not part of the table, because etcd writes no backups by itself.
 var backupCost = row{unit: "s", results: map[store][]float64{}}
 
+// idleWrites is not part of the table, because etcd's figure can be zero, and the chart shows ratios.
+var idleWrites = row{unit: "MiB", results: map[store][]float64{}}
+
 func TestMain(m *testing.M) {
 	m.Run() // sets the exit code
 	fmt.Printf("\netcd %s and Pontoon at commit %s:\n\n| | etcd | Pontoon |\n|---|---|---|\n", version.Version, commit())
 	for _, r := range table {
 		fmt.Println(r)
 	}
-	fmt.Printf("\nCPU time for one of Pontoon's backups of 128 MiB: %s\n\n", backupCost.cell(pontoon))
+	fmt.Printf("\nCPU time for one of Pontoon's backups of 128 MiB: %s\n", backupCost.cell(pontoon))
+	fmt.Printf("Disk writes per day with one idle lease: etcd %s, Pontoon %s\n\n", idleWrites.cell(etcd), idleWrites.cell(pontoon))
 }
 
 func commit() string {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"pontoon/internal/testing/poll"
 
@@ -179,6 +180,24 @@ func TestSmallStore(t *testing.T) {
 			web.Want(http.StatusGone, http.MethodGet, "/v1/kv?revision=2", "") // only a full history drops changes
 		}
 		c.report("300 keys, full history: memory without the page cache", peakMemory(), "MiB")
+	})
+}
+
+// A client keeps one lease alive, as a lock's session does, and no key changes.
+func TestIdleLease(t *testing.T) {
+	const period = 20 * time.Second
+	compare(t, 1, func(c *cluster) {
+		c.start(1)
+		m := c.members[0]
+		session, err := concurrency.NewSession(m.client)
+		harness.Must(c, err)
+		defer session.Orphan()
+
+		c.awaitIdle()
+		before := m.bytesWritten()
+		time.Sleep(period)
+		perDay := (m.bytesWritten() - before) * float64(24*time.Hour/period)
+		idleWrites.results[c.store] = []float64{perDay / mebibyte}
 	})
 }
 

@@ -61,6 +61,13 @@ func (m *member) memory() procfs.ProcStatus {
 	return status
 }
 
+// bytesWritten returns how many bytes the member has caused to be written to the disk.
+func (m *member) bytesWritten() float64 {
+	io, err := m.proc().IO()
+	harness.Must(m.cluster, err)
+	return float64(io.WriteBytes)
+}
+
 // trackMemory samples the anonymous memory of the given members, because Linux records only the peak of all resident
 // memory. The function that it returns ends the sampling, and returns the highest value of any member in MiB.
 func (c *cluster) trackMemory(members ...*member) (peak func() float64) {
