@@ -146,7 +146,7 @@ type planBatch struct {
 
 // sendAll applies the selected lines for which wanted returns true.
 func (b *planBatch) sendAll(lines *selectedLines, wanted func(backupfile.Line) bool) error {
-	err := readBackup(lines.source, func(l backupfile.Line) error {
+	err := readKeys(lines.source, func(l backupfile.Line) error {
 		if l.Key == "" || !lines.keys.Has(l.Key) || !wanted(l) {
 			return nil
 		}

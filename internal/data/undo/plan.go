@@ -33,6 +33,8 @@ type Planner struct {
 	// Leases includes keys with leases, for a restore that brings back their TTLs too. Otherwise, a lock or a service
 	// registration would come back as a permanent key, or would be taken from its current holder.
 	Leases bool
+	// CountsOnly omits the keys and values, for a plan that is applied and not shown.
+	CountsOnly bool
 
 	listed map[*api.PlanKeys]int // bytes
 	shown  map[*api.PlanKeys]int // bytes in Plan.Values
@@ -56,12 +58,16 @@ func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
 	}
 
 	group := p.groupFor(old, now)
-	p.list(group, old.Key, cmp.Or(old.ModRevision, now.ModRevision))
-	if group == &p.Plan.Leased || group == &p.Plan.Keep {
-		return false
+	group.Count++
+	changes = group != &p.Plan.Leased && group != &p.Plan.Keep
+	if p.CountsOnly {
+		return changes
 	}
-	p.showValues(group, old, now)
-	return true
+	p.list(group, old.Key, cmp.Or(old.ModRevision, now.ModRevision))
+	if changes {
+		p.showValues(group, old, now)
+	}
+	return changes
 }
 
 // showValues adds the values of a group's latest key to the plan, if the key is text and there is space.
@@ -114,7 +120,7 @@ func (p *Planner) groupFor(old *Version, now *record.Entry) *api.PlanKeys {
 	return &p.Plan.Overwrite
 }
 
-// list counts a key in a group, and lists it if there is space.
+// list lists a key in a group, if there is space.
 func (p *Planner) list(group *api.PlanKeys, key string, revision int64) {
 	if p.listed == nil {
 		p.listed = map[*api.PlanKeys]int{}
@@ -124,5 +130,4 @@ func (p *Planner) list(group *api.PlanKeys, key string, revision int64) {
 		// A key shares its memory with its value, which the plan must not keep.
 		group.Items = append(group.Items, api.Entry{Key: strings.Clone(key), ModRevision: revision})
 	}
-	group.Count++
 }

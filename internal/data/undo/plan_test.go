@@ -67,6 +67,14 @@ func TestPlanCountsMoreKeysThanItLists(t *testing.T) {
 	}
 }
 
+func TestPlanWithCountsOnly(t *testing.T) {
+	p := Planner{CountsOnly: true}
+	changes := p.Add(&Version{Key: "k", Exists: true}, &record.Entry{})
+	if !changes || p.Plan.Create.Count != 1 || p.Plan.Create.Items != nil || p.Plan.Values != nil {
+		t.Errorf("changes is %v, and the plan is %+v; want one created key that is not listed", changes, p.Plan)
+	}
+}
+
 func TestPlanValuesAreLimited(t *testing.T) {
 	var p Planner
 	create := func(key, value string) {

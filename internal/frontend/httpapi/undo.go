@@ -101,6 +101,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 	if c.mutates() && !c.opt.isOn(optDryRun) {
 		u.Reserve = u.reserve
 		u.Apply = u.apply
+		u.CountsOnly = true
 	}
 	return u, nil
 }
