@@ -12,6 +12,7 @@ type lineReader struct {
 	src          *bufio.Reader
 	limit        int               // maximum bytes per line
 	reserve      func(n int) error // called when buf grows or shrinks by n bytes
+	keep         bool              // buf is reused for the next line instead of being released
 	buf          []byte            // the last line, if it did not fit into the buffer of src
 	unterminated bool              // the last line did not end with a line break
 	err          error
@@ -45,15 +46,18 @@ func (l *lineReader) next() (line []byte, err error) {
 }
 
 // read reads up to a line break, but not much beyond the limit. The memory for a long line grows with the data that has
-// arrived, and is released when the next line is read.
+// arrived, and is released when the next line is read, unless keep is set.
 func (l *lineReader) read() ([]byte, error) {
-	if err := l.reserve(-cap(l.buf)); err != nil {
-		return nil, err
+	if !l.keep {
+		if err := l.reserve(-cap(l.buf)); err != nil {
+			return nil, err
+		}
+		l.buf = nil
 	}
-	l.buf = nil
+	l.buf = l.buf[:0]
 	for {
 		part, err := l.src.ReadSlice('\n')
-		if err != bufio.ErrBufferFull && l.buf == nil {
+		if err != bufio.ErrBufferFull && len(l.buf) == 0 {
 			return part, err
 		}
 		if len(l.buf)+len(part)+BufferSize > cap(l.buf) { // includes what is arriving in the buffer of src

@@ -39,6 +39,7 @@ func ReadKeys(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
 func readBackup(backup io.Reader, skipValues bool, visit func(Line) error) (api.Trailer, error) {
 	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
 	r.json.SkipValues = skipValues
+	r.lines.keep = true // no other request is waiting for this memory
 	err := r.Each(visit)
 	if errors.Is(err, ErrNotExport) {
 		return api.Trailer{}, fmt.Errorf("%w; %s", err, ErrNotExport.Hint)

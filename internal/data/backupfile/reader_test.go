@@ -3,6 +3,7 @@ package backupfile
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -83,5 +84,28 @@ func TestVerifyChecksValues(t *testing.T) {
 		if (got == nil) != valid || fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("%q: Verify returned %v, and Read returned %v; valid: %t", value, got, want, valid)
 		}
+	}
+}
+
+// Read uses the same memory for all long lines, also if there are short ones between them.
+func TestReadReusesMemory(t *testing.T) {
+	sizes := []int{3 * BufferSize, 1, 2 * BufferSize, 3 * BufferSize}
+	var backup strings.Builder
+	for _, size := range sizes {
+		fmt.Fprintf(&backup, `{"key":"k","value":"%s"}`+"\n", strings.Repeat("v", size))
+	}
+	backup.WriteString(`{"end":true,"items":4,"revision":2}`)
+
+	var got []int
+	buffers := map[*byte]bool{}
+	_, err := Read(strings.NewReader(backup.String()), func(l Line) error {
+		got = append(got, len(l.Value))
+		if len(l.Raw) > BufferSize {
+			buffers[&l.Raw[0]] = true
+		}
+		return nil
+	})
+	if err != nil || !slices.Equal(got, sizes) || len(buffers) != 1 {
+		t.Errorf("read values of %v bytes into %d buffers, with the error %v; want %v and 1", got, len(buffers), err, sizes)
 	}
 }
