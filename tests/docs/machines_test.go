@@ -110,7 +110,9 @@ func (s *machines) storeBackupsOffSite() {
 	steps := s.section("backups", "Store backups off-site")
 	s.do(strings.Replace(steps[0], "https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8", 1))
 	s.doWithSSH(steps[1])
-	poll.Within(s.T, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[3].Logged("backup written") })
+	for id := 1; id <= 3; id++ { // a late first backup could miss the keys that useBackups deletes temporarily
+		poll.Within(s.T, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[id].Logged("backup written") })
+	}
 	s.do(steps[2])
 	s.follow("backups", "Archive old backups")
 }
