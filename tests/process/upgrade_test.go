@@ -28,8 +28,8 @@ func TestUpgrade(t *testing.T) {
 	s.HTTP = harness.WithToken(s.HTTP, s.RootToken(secret))
 	s.Binary = before
 	s.Start(1, 2, 3)
-	st := s.Procs[1].Status()
 	compressHistory(s.Procs[1])
+	st := s.Procs[1].Status() // after a write, member 1 has also applied the changes that set the new cluster's level
 	l := s.Load(1, 2, 3)
 	l.AddLibraryWriters(secret)
 	move := func(binary string, flags ...string) {
