@@ -75,7 +75,7 @@ func TestNewest(t *testing.T) {
 		{"po", "", "--cluster ID\n0000000000000abc (backups: 1, newest: 20000101T000000Z)\n0000000000000def", 0},
 		{"ppo", "abc", "00000002", 0},
 		{"pop", "0000000000000def", "00000002", 0},
-		{"p", "def", "choose one of the clusters", 0},
+		{"p", "def", "found no backup of cluster def; wait for its first one, or choose one of the clusters", 0},
 	} {
 		dir, skipped := t.TempDir(), 0
 		for i, kind := range c.files {
