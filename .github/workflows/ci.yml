@@ -74,7 +74,7 @@ jobs:
           ./pontoon.exe ca --secret-file cluster.secret | grep 'BEGIN CERTIFICATE'
           printf '{"key":"k","value":"v"}\n{"end":true,"items":1,"revision":1}\n' | ./pontoon.exe verify -
 
-  helm: # follows the guides for Kubernetes in a real cluster; this job has not run yet
+  helm: # follows the guides for Kubernetes in a real cluster
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04 # has Docker, kind, kubectl and Helm
     timeout-minutes: 60
@@ -91,7 +91,7 @@ jobs:
       - run: kind load docker-image localhost/pontoon:test
       - run: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test
 
-  docker: # follows docs/docker.md in a real engine; this job has not run yet
+  docker: # follows docs/docker.md in a real engine
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04 # has Docker and Compose
     timeout-minutes: 60
