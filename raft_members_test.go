@@ -248,7 +248,7 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 		t.Errorf("another member with the same ID: %v", err)
 	}
 	invalid, response := httptest.NewRequest(http.MethodPost, join.Path, strings.NewReader("{")), httptest.NewRecorder()
-	(&server{node: f.node}).serveJoin(response, invalid)
+	join.Handler(nil, f.store.join)(response, invalid)
 	if response.Code != http.StatusServiceUnavailable {
 		t.Errorf("an invalid request: status %d", response.Code)
 	}
