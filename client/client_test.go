@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -123,6 +124,34 @@ func TestUpdate(t *testing.T) {
 				err, f.asked(), no)
 		}
 	})
+}
+
+// Without a limit, List asks for the largest pages and joins them. With one, it returns a single page.
+func TestListPages(t *testing.T) {
+	for limit, want := range map[int]struct{ query, entries string }{
+		0: {"limit=10000", "a=1 b= "},
+		1: {"limit=1", "a=1 "},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, f := newFake(t, then(
+				responds(200, `{"revision":8,"count":2,"items":[{"key":"a","value":"1"}],"next":"a"}`),
+				responds(200, `{"revision":8,"count":2,"items":[{"key":"b","value":""}]}`),
+			))
+			list, err := c.List(t.Context(), Range{}, &ListOptions{Limit: limit})
+			var entries strings.Builder
+			for _, e := range list.Items {
+				fmt.Fprintf(&entries, "%s=%s ", e.Key, e.Value)
+			}
+			if err != nil || entries.String() != want.entries {
+				t.Errorf("limit %d: got %q and error %v, want %q", limit, &entries, err, want.entries)
+			}
+			for _, request := range f.asked() {
+				if !regexp.MustCompile(want.query + `\b`).MatchString(request) {
+					t.Errorf("limit %d: the request %q lacks %s", limit, request, want.query)
+				}
+			}
+		})
+	}
 }
 
 // A blank token must not count as no token, which would select the root token derived from the secret.
