@@ -69,7 +69,7 @@ func New(s *kv.State, authRequired bool, stop func() error) (*File, error) {
 func versionsAt(s *kv.State, revision int64, stop func() error) ([]version, error) {
 	var versions []version
 	addUnlessLater := func(r record.Record) {
-		if modified := r.Entry().ModRevision; modified <= revision {
+		if modified := r.ModRevision(); modified <= revision {
 			versions = append(versions, version{modified, r})
 		}
 	}
