@@ -30,7 +30,7 @@ type term struct {
 	id   record.Span // in index.terms: like keys, but a key or prefix has only Start
 	// These are nil until they are needed, because most terms have a single watcher.
 	plain, others map[*Watcher]bool
-	pending       []Message // for the plain watchers, until the end of the run
+	pending       []*Message // for the plain watchers, until the end of the run
 
 	// The following fields are used while a revision is published: the range of matching events, and the message that
 	// the watchers share. A message without events has not been created yet.
@@ -197,7 +197,7 @@ func (x *index) match(revision int64, events []history.Event) []*Watcher {
 			if len(t.pending) == 0 {
 				x.pending = append(x.pending, t)
 			}
-			t.pending = append(t.pending, x.sharedMessage(t, revision))
+			t.pending = append(t.pending, new(x.sharedMessage(t, revision)))
 		}
 		for w := range t.others {
 			if len(w.matched) == 0 {
@@ -216,8 +216,11 @@ func (x *index) enqueuePending(dropped []*Watcher) []*Watcher {
 			if !w.enqueue(t.pending...) {
 				dropped = append(dropped, w)
 			}
-			for i := range t.pending {
-				t.pending[i].copied = 0 // the other watchers share the copy
+			for i, m := range t.pending {
+				if m.copied > 0 { // the other watchers share the copy
+					t.pending[i] = new(*m)
+					t.pending[i].copied = 0
+				}
 			}
 		}
 		t.pending = nil

@@ -372,7 +372,7 @@ func TestFullQueueDrops(t *testing.T) {
 func TestClosedWatcherQueuesNothing(t *testing.T) {
 	w := add(t, &Hub{}, Filter{Spans: []record.Span{{}}}, 0)
 	w.Close()
-	if ok := w.enqueue(Message{Revision: 1}); !ok || len(w.mu.queue) > 0 {
+	if ok := w.enqueue(&Message{Revision: 1}); !ok || len(w.mu.queue) > 0 {
 		t.Errorf("enqueue returned %v, and the queue has %d messages", ok, len(w.mu.queue))
 	}
 }
