@@ -14,7 +14,7 @@ import (
 // As in etcd, each revision normally gets a message of its own. Programs rely on this: many handle only the first event
 // of a message, or expect a setting to arrive before the flag that announces it. But if too many messages are waiting,
 // the stream has fallen behind, and could not catch up one revision at a time. For that round, consecutive revisions of
-// each watch share a message.
+// each watch share a message, and the stream waits for one of the watchSlots.
 
 const (
 	maxWatchLag  = 128 // waiting messages of one watch above which its stream has fallen behind; etcd's limit for a stream
@@ -39,7 +39,12 @@ const noEvents = 0
 // sendReady sends one round. Requests are handled between its turns.
 func (ws *watchStream) sendReady() {
 	ws.mu.Lock()
-	ws.planRound()
+	if behind := ws.planRound(); behind {
+		ws.mu.Unlock()
+		release := ws.s.watchSlots.acquire(ws.ctx)
+		defer release()
+		ws.mu.Lock()
+	}
 	for ws.takeTurn() {
 		ws.mu.Unlock()
 		ws.mu.Lock()
@@ -71,10 +76,10 @@ func (ws *watchStream) takeTurn() (more bool) {
 	return ws.mu.turns != nil
 }
 
-// planRound begins a new round, unless one is in progress.
-func (ws *watchStream) planRound() {
+// planRound begins a new round, unless one is in progress. It reports whether the stream has fallen behind.
+func (ws *watchStream) planRound() (behind bool) {
 	if len(ws.mu.turns) > 0 {
-		return
+		return false
 	}
 	var newest int64
 	if ws.mu.hub != nil {
@@ -82,7 +87,8 @@ func (ws *watchStream) planRound() {
 	}
 	watches := ws.takeReady()
 	perMessage := 1
-	if hasFallenBehind(watches, newest) {
+	behind = hasFallenBehind(watches, newest)
+	if behind {
 		perMessage = maxMerged
 	}
 
@@ -100,6 +106,7 @@ func (ws *watchStream) planRound() {
 	}
 	slices.SortStableFunc(turns, func(a, b turn) int { return cmp.Compare(a.until, b.until) })
 	ws.mu.turns = append(turns, replays...)
+	return behind
 }
 
 // hasFallenBehind reports whether too many messages up to a revision are waiting for the watches of a stream.
