@@ -11,15 +11,19 @@ import (
 // would otherwise compete for the CPUs with every write, and with the streams that are up to date.
 type watchSlots chan struct{}
 
-// maxSlotTime is how long a stream can keep a slot. It then continues without one, so that a client that does not read
-// cannot block the others.
-const maxSlotTime = 2 * time.Millisecond
+// After either of these times, a stream continues without a slot, so that clients that do not read cannot block others.
+const (
+	maxSlotWait = 500 * time.Millisecond // for a free slot
+	maxSlotTime = 2 * time.Millisecond   // with a slot
+)
 
 // newWatchSlots leaves half of the CPUs for other work.
 func newWatchSlots() watchSlots { return make(watchSlots, max(1, runtime.GOMAXPROCS(0)/2)) }
 
-// acquire waits until a slot is free or ctx ends.
+// acquire waits until a slot is free or ctx ends, for at most maxSlotWait.
 func (s watchSlots) acquire(ctx context.Context) (release func()) {
+	ctx, cancel := context.WithTimeout(ctx, maxSlotWait)
+	defer cancel()
 	select {
 	case s <- struct{}{}:
 	case <-ctx.Done():

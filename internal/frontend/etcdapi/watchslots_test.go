@@ -8,27 +8,21 @@ import (
 	"time"
 )
 
-// Only a stream that has fallen behind needs a slot, and it has one while it sends.
+// Only a stream that has fallen behind waits for a slot, and it still sends if none becomes free.
 func TestOnlyLaggingStreamsWaitForSlot(t *testing.T) {
-	n := serve(t)
-	slots := make(watchSlots) // without capacity, so that the test sees each acquire and release
-	n.server.watchSlots = slots
-	w := n.openAll(t, "a")
-	n.Apply(putAll("a")...)
-	w.want("0@2 put a=:2")
-
-	const puts = maxWatchLag + 1
-	n.Apply(putAll(strings.Repeat("a", puts))...)
-	sent := make(chan string)
-	go func() { sent <- w.drain() }()
-	select {
-	case <-slots:
-	case <-sent:
-		t.Fatal("a stream that had fallen behind sent without a slot")
-	}
-	slots <- struct{}{}
-	if events := strings.Count(<-sent, "put"); events != puts {
-		t.Errorf("got %d events, want %d", events, puts)
+	for puts, want := range map[int]time.Duration{maxWatchLag: 0, maxWatchLag + 1: maxSlotWait} {
+		n := serve(t)
+		w := n.openAll(t, "a")
+		n.Apply(putAll(strings.Repeat("a", puts))...)
+		synctest.Test(t, func(t *testing.T) {
+			n.server.watchSlots = make(watchSlots) // it has no slots
+			w.ctx = t.Context()
+			start := time.Now()
+			events := strings.Count(w.drain(), "put")
+			if waited := time.Since(start); events != puts || waited != want {
+				t.Errorf("got %d events after %v, want %d after %v", events, waited, puts, want)
+			}
+		})
 	}
 }
 
