@@ -34,14 +34,18 @@ func (r *roleGrants) grantEnd(key string, write bool) (end string, ok bool) {
 	return spans[i].End, true
 }
 
-// rolesOf returns the grants of each role of a user.
+// rolesOf returns the grants of each role of a stored user. Readers may call it concurrently.
 func (ts *tokens) rolesOf(user *Token) []*roleGrants {
+	if roles, ok := ts.userRoles.Load(user.Name); ok {
+		return roles.([]*roleGrants)
+	}
 	roles := make([]*roleGrants, 0, len(user.Roles))
 	for _, name := range user.Roles {
 		if role, ok := ts.get(RolePrefix + name); ok {
 			roles = append(roles, role.searchable)
 		}
 	}
+	ts.userRoles.Store(user.Name, roles)
 	return roles
 }
 

@@ -36,12 +36,17 @@ func TestRolesMatchTheirGrants(t *testing.T) {
 	})
 }
 
-// withPermissions returns a state in which the user "app" may write n prefixes, and a put to the last of them.
-func withPermissions(t testing.TB, n int) (*State, *Command) {
+// withPermissions returns a state in which the user "app" may write n prefixes, and a put to the last of them. The
+// permissions are divided among the roles "team0", "team1" and so on.
+func withPermissions(t testing.TB, n, roles int) (*State, *Command) {
 	s := NewClusterState()
-	changes := []AuthChange{{Op: AddUser, User: "app"}, {Op: AddRole, Role: "team"}, {Op: GrantRole, User: "app", Role: "team"}}
+	role := func(i int) string { return fmt.Sprint("team", i%roles) }
+	changes := []AuthChange{{Op: AddUser, User: "app"}}
+	for i := range roles {
+		changes = append(changes, AuthChange{Op: AddRole, Role: role(i)}, AuthChange{Op: GrantRole, User: "app", Role: role(i)})
+	}
 	for i := range n {
-		changes = append(changes, AuthChange{Op: GrantPermission, Role: "team", Grant: Grant{Prefix: fmt.Sprint(i, "/"), Write: true}})
+		changes = append(changes, AuthChange{Op: GrantPermission, Role: role(i), Grant: Grant{Prefix: fmt.Sprint(i, "/"), Write: true}})
 	}
 	for _, change := range changes {
 		apply(t, s, Command{Op: OpAuth, Auth: &change})
@@ -51,23 +56,57 @@ func withPermissions(t testing.TB, n int) (*State, *Command) {
 }
 
 func TestUsersShareTheGrantsOfRoles(t *testing.T) {
-	s, put := withPermissions(t, MaxRoleGrants)
+	s, put := withPermissions(t, MaxRoleGrants, 1)
 	app, _ := s.Token("app")
 	if len(app.Rights.Grants) != 0 || len(app.Rights.AllGrants()) != MaxRoleGrants || !s.Allowed(put) {
 		t.Fatalf("the user has %d copied grants of %d, want none, and the right to put", len(app.Rights.Grants), MaxRoleGrants)
 	}
 
-	revoke := AuthChange{Op: RevokePermission, Role: "team", Grant: Grant{Prefix: fmt.Sprint(MaxRoleGrants-1, "/")}}
+	revoke := AuthChange{Op: RevokePermission, Role: "team0", Grant: Grant{Prefix: fmt.Sprint(MaxRoleGrants-1, "/")}}
 	apply(t, s, Command{Op: OpAuth, Auth: &revoke})
 	if s.Allowed(put) {
 		t.Error("the put is allowed after its permission was revoked")
 	}
 }
 
+func TestRolesAreLookedUpOnce(t *testing.T) {
+	allocations := func(roles int) float64 {
+		s, put := withPermissions(t, MaxRoles, roles)
+		return testing.AllocsPerRun(10, func() { s.Allowed(put) })
+	}
+	if one, many := allocations(1), allocations(MaxRoles); many > one {
+		t.Errorf("a check allocates %v times with %d roles, and %v times with one", many, MaxRoles, one)
+	}
+}
+
+// A change of rights takes effect at once in its own state, and never in a clone, whichever is asked first.
+func TestChangeOfRolesStaysInItsState(t *testing.T) {
+	for name, change := range map[string]AuthChange{
+		"revoke the permission": {Op: RevokePermission, Role: "team1", Grant: Grant{Prefix: "3/"}},
+		"revoke the role":       {Op: RevokeRole, User: "app", Role: "team1"},
+		"delete the role":       {Op: DeleteRole, Role: "team1"},
+	} {
+		for _, asksCloneFirst := range []bool{false, true} {
+			s, put := withPermissions(t, 4, 2)
+			clone := s.Clone()
+			apply(t, s, Command{Op: OpAuth, Auth: &change})
+			if asksCloneFirst && !clone.Allowed(put) {
+				t.Errorf("%s: the clone has lost the right", name)
+			}
+			if s.Allowed(put) {
+				t.Errorf("%s: the put is still allowed", name)
+			}
+			if !clone.Allowed(put) {
+				t.Errorf("%s: the clone has lost the right", name)
+			}
+		}
+	}
+}
+
 func BenchmarkAllowed(b *testing.B) {
-	for _, n := range []int{1, MaxRoleGrants} {
-		b.Run(fmt.Sprint(n, " permissions"), func(b *testing.B) {
-			s, put := withPermissions(b, n)
+	for _, size := range []struct{ permissions, roles int }{{1, 1}, {MaxRoleGrants, 1}, {MaxRoleGrants, MaxRoles}} {
+		b.Run(fmt.Sprint(size.permissions, " permissions in ", size.roles, " roles"), func(b *testing.B) {
+			s, put := withPermissions(b, size.permissions, size.roles)
 			for b.Loop() {
 				s.Allowed(put)
 			}
