@@ -13,8 +13,8 @@ import (
 //
 // As in etcd, each revision normally gets a message of its own. Programs rely on this: many handle only the first event
 // of a message, or expect a setting to arrive before the flag that announces it. But if too many messages are waiting,
-// the stream has fallen behind, and could not catch up one revision at a time. For that round, consecutive revisions of
-// each watch share a message, and the stream waits for one of the watchSlots.
+// the stream has fallen behind, and could not catch up one revision at a time. It then waits for one of the watchSlots,
+// and for that round, consecutive revisions of each watch share a message.
 
 const (
 	maxWatchLag  = 128 // waiting messages of one watch above which its stream has fallen behind; etcd's limit for a stream
@@ -39,12 +39,13 @@ const noEvents = 0
 // sendReady sends one round. Requests are handled between its turns.
 func (ws *watchStream) sendReady() {
 	ws.mu.Lock()
-	if behind := ws.planRound(); behind {
+	if hasFallenBehind(ws.peekReady(), ws.settled()) {
 		ws.mu.Unlock()
 		release := ws.s.watchSlots.acquire(ws.ctx)
 		defer release()
 		ws.mu.Lock()
 	}
+	ws.planRound() // after the wait, so that the round includes the events that have arrived during it
 	for ws.takeTurn() {
 		ws.mu.Unlock()
 		ws.mu.Lock()
@@ -76,19 +77,15 @@ func (ws *watchStream) takeTurn() (more bool) {
 	return ws.mu.turns != nil
 }
 
-// planRound begins a new round, unless one is in progress. It reports whether the stream has fallen behind.
-func (ws *watchStream) planRound() (behind bool) {
+// planRound begins a new round, unless one is in progress.
+func (ws *watchStream) planRound() {
 	if len(ws.mu.turns) > 0 {
-		return false
+		return
 	}
-	var newest int64
-	if ws.mu.hub != nil {
-		newest = ws.mu.hub.Settled() // must be read first: every watch with a message up to newest is then ready
-	}
+	newest := ws.settled() // must be read first: every watch with a message up to newest is then ready
 	watches := ws.takeReady()
 	perMessage := 1
-	behind = hasFallenBehind(watches, newest)
-	if behind {
+	if hasFallenBehind(watches, newest) {
 		perMessage = maxMerged
 	}
 
@@ -106,7 +103,14 @@ func (ws *watchStream) planRound() (behind bool) {
 	}
 	slices.SortStableFunc(turns, func(a, b turn) int { return cmp.Compare(a.until, b.until) })
 	ws.mu.turns = append(turns, replays...)
-	return behind
+}
+
+// settled returns the revision up to which all messages are in the queues of the watches.
+func (ws *watchStream) settled() int64 {
+	if ws.mu.hub == nil {
+		return 0
+	}
+	return ws.mu.hub.Settled()
 }
 
 // hasFallenBehind reports whether too many messages up to a revision are waiting for the watches of a stream.
@@ -151,6 +155,13 @@ func (ws *watchStream) clearReady(w *oneWatch) {
 	list[last].position = w.position
 	list[w.position] = list[last]
 	ws.ready.watches = slices.Delete(list, last, last+1)
+}
+
+// peekReady returns all watches that are ready.
+func (ws *watchStream) peekReady() []*oneWatch {
+	ws.ready.Lock()
+	defer ws.ready.Unlock()
+	return slices.Clone(ws.ready.watches)
 }
 
 // takeReady removes and returns all watches that are ready.

@@ -26,6 +26,27 @@ func TestOnlyLaggingStreamsWaitForSlot(t *testing.T) {
 	}
 }
 
+// An event that arrives while its stream is waiting for a slot does not have to wait for a second one.
+func TestEventsWaitForOneSlot(t *testing.T) {
+	n := serve(t)
+	w := n.openAll(t, "a")
+	burst := putAll(strings.Repeat("a", maxWatchLag+1))
+	n.Apply(burst...)
+	synctest.Test(t, func(t *testing.T) {
+		n.server.watchSlots = make(watchSlots) // it has no slots
+		w.ctx = t.Context()
+		start := time.Now()
+		go func() {
+			synctest.Wait()
+			n.Apply(burst...)
+		}()
+		events := strings.Count(w.drain(), "put")
+		if waited := time.Since(start); events != 2*len(burst) || waited != maxSlotWait {
+			t.Errorf("got %d events after %v, want %d after %v", events, waited, 2*len(burst), maxSlotWait)
+		}
+	})
+}
+
 func TestBlockedStreamLosesSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slots := make(watchSlots, 1)
