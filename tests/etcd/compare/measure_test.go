@@ -195,7 +195,7 @@ func TestIdleLease(t *testing.T) {
 
 		c.awaitIdle()
 		before := m.bytesWritten()
-		time.Sleep(period)
+		time.Sleep(period) // the time that is measured; it does not wait for anything
 		perDay := (m.bytesWritten() - before) * float64(24*time.Hour/period)
 		idleWrites.results[c.store] = []float64{perDay / mebibyte}
 	})
