@@ -14,7 +14,7 @@ type watchSlots chan struct{}
 // After either of these times, a stream continues without a slot, so that clients that do not read cannot block others.
 const (
 	maxSlotWait = 500 * time.Millisecond // for a free slot
-	maxSlotTime = 2 * time.Millisecond   // with a slot
+	maxSlotTime = 10 * time.Millisecond  // with a slot; enough for a large round
 )
 
 // newWatchSlots leaves half of the CPUs for other work.
