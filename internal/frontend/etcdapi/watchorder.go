@@ -38,16 +38,18 @@ const noEvents = 0
 
 // sendReady sends one round. Requests are handled between its turns.
 func (ws *watchStream) sendReady() {
+	var slot *heldSlot
 	ws.mu.Lock()
 	if hasFallenBehind(ws.peekReady(), ws.settled()) {
 		ws.mu.Unlock()
-		release := ws.s.watchSlots.acquire(ws.ctx)
-		defer release()
+		slot = ws.s.watchSlots.acquire(ws.ctx)
+		defer slot.release()
 		ws.mu.Lock()
 	}
 	ws.planRound() // after the wait, so that the round includes the events that have arrived during it
 	for ws.takeTurn() {
 		ws.mu.Unlock()
+		slot.extend()
 		ws.mu.Lock()
 	}
 	ws.mu.Unlock()

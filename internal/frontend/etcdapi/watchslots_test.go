@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"context"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,23 +51,58 @@ func TestEventsWaitForOneSlot(t *testing.T) {
 func TestBlockedStreamLosesSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slots := make(watchSlots, 1)
-		releaseBlocked := slots.acquire(t.Context())
+		blocked := slots.acquire(t.Context())
 		start := time.Now()
-		release := slots.acquire(t.Context())
-		if waited := time.Since(start); waited != maxSlotTime {
-			t.Errorf("the second stream waited for %v, want %v", waited, maxSlotTime)
+		second := slots.acquire(t.Context())
+		if waited := time.Since(start); waited != maxSlotStall {
+			t.Errorf("the second stream waited for %v, want %v", waited, maxSlotStall)
 		}
 
-		releaseBlocked()
+		blocked.extend()
+		blocked.release()
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
-		slots.acquire(ended)()
+		slots.acquire(ended).release()
 		if len(slots) != 1 {
 			t.Error("a stream without a slot has released that of another stream")
 		}
-		release()
+		second.release()
 		if len(slots) != 0 {
 			t.Error("the slot was not released")
 		}
 	})
+}
+
+// slowSender needs some time for each message.
+type slowSender struct {
+	*steppedWatch
+	delay time.Duration
+}
+
+func (s slowSender) SendMsg(m any) error {
+	time.Sleep(s.delay) // in the fake time of synctest
+	return s.steppedWatch.SendMsg(m)
+}
+
+// A stream keeps its slot while its messages leave quickly, but not for the whole of a long round.
+func TestHowLongStreamKeepsSlot(t *testing.T) {
+	for delay, want := range map[time.Duration]time.Duration{maxSlotStall / 2: maxSlotTime, 2 * maxSlotStall: maxSlotStall} {
+		n := serve(t)
+		w := n.openAll(t, strings.Repeat("a", 10))
+		w.out = slowSender{w, delay}
+		n.Apply(putAll(strings.Repeat("a", maxWatchLag+1))...)
+		synctest.Test(t, func(t *testing.T) {
+			n.server.watchSlots = make(watchSlots, 1)
+			w.ctx = t.Context()
+			start := time.Now()
+			var sender sync.WaitGroup
+			sender.Go(w.sendReady)
+			synctest.Wait()
+			n.server.watchSlots.acquire(t.Context()).release()
+			if waited := time.Since(start); waited != want {
+				t.Errorf("with %v per message, the next stream waited for %v, want %v", delay, waited, want)
+			}
+			sender.Wait()
+		})
+	}
 }
