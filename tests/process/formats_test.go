@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"pontoon/api"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -165,7 +166,7 @@ func (u *upgrade) compareData() {
 // checkUpgraded checks a cluster in which all members run the current version.
 func (u *upgrade) checkUpgraded() {
 	for _, p := range u.Procs {
-		poll.Until(u.T, "the level to rise", func() bool { return p.Status().Level > 1 })
+		poll.Until(u.T, "the level to rise", func() bool { return p.Status().Level == membership.Level })
 	}
 	u.compareData()
 
