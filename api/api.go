@@ -1,5 +1,5 @@
 // Package api defines the JSON types and the error codes that Pontoon servers and clients share.
-// It imports only the standard library, so that any client can use it.
+// It imports only the standard library and one JSON library, so that any client can use it.
 //
 // An [Error] has a [Code], which is the reason, and an [Outcome], which states what happened to
 // the request:
