@@ -12,7 +12,8 @@
 //	{"end":true,"items":2,"revision":9,"tokens":1}
 //
 // A token line contains the token's name and an encoded kv.SavedToken. Tokens come first so that a restore knows,
-// before it writes any keys, whether tokens will protect them.
+// before it writes any keys, whether tokens will protect them. The revocation of a deleted token's certificates is also
+// a token line; see kv.SavedRevocation.
 //
 // An entry is an api.Entry, in the notation of package kvjson. Only its key and its value are required. A key with a
 // lease also has "lease" (the ID), "ttl" (the full TTL) and "expires" (an RFC 3339 time).

@@ -21,7 +21,7 @@ import (
 )
 
 // Verify reads a backup and checks that it is complete and can be restored. It returns the key count, the token count
-// and the highest revision.
+// without revocations, and the highest revision.
 func Verify(backup io.Reader) (api.Trailer, error) {
 	return ReadKeys(backup, func(Line) error { return nil })
 }
@@ -50,7 +50,9 @@ func readBackup(backup io.Reader, skipValues bool, visit func(Line) error) (api.
 	if err != nil {
 		return api.Trailer{}, err
 	}
-	return r.Totals(), nil
+	totals := r.Totals()
+	totals.Tokens -= r.revocations
+	return totals, nil
 }
 
 // Limits are the limits that apply to each entry.
@@ -87,6 +89,8 @@ type Reader struct {
 	number  int64         // see LineNumber
 	totals  api.Trailer   // see Totals
 	joined  error         // set if the current line is the first one, and seems to contain several objects
+
+	revocations int64 // token lines that Each has skipped
 }
 
 // ErrJoinedLines is the error for input whose line breaks have been removed.
@@ -141,7 +145,8 @@ func (r *Reader) LineNumber() int64 { return r.number }
 // been read and matches these counts.
 func (r *Reader) Totals() api.Trailer { return r.totals }
 
-// Each calls visit for each line of a backup, until a line is invalid or visit fails. It also checks the tokens.
+// Each calls visit for each line of a backup, until a line is invalid or visit fails. It also checks the tokens, and
+// skips those that are revocations.
 func (r *Reader) Each(visit func(Line) error) error {
 	for {
 		l, err := r.Next()
@@ -152,8 +157,13 @@ func (r *Reader) Each(visit func(Line) error) error {
 			return err
 		}
 		if l.Token != "" {
-			if _, err := r.DecodeToken(&l); err != nil {
+			t, err := r.DecodeToken(&l)
+			if err != nil {
 				return err
+			}
+			if t.IsRevocation() {
+				r.revocations++
+				continue
 			}
 		}
 		if err := visit(l); err != nil {

@@ -142,6 +142,7 @@ var retries = []struct {
 	{Command{Op: OpBumpRevision, Revision: 100}, sameResult},
 	{Command{Op: OpCredentialsChanged}, sameResult},
 	{Command{Op: OpRestoreTokens, Saved: []SavedToken{{Token: Token{Name: "admin", Rights: AllRights}}}}, sameResult},
+	{Command{Op: OpRestoreRevocations, Saved: []SavedToken{SavedRevocation("gone", 1)}}, sameResult},
 	{createToken("app", 0, Rights{}), sameResult},
 	{setRights("app", writes("a")), sameResult},
 	{Command{Op: OpDeleteToken, Key: "app"}, sameResult},

@@ -66,9 +66,15 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 	return t, t.Validate()
 }
 
-// SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
-// all rights. now is the wall-clock time.
+// SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users, roles and the
+// revocations of unused names require all rights. now is the wall-clock time.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
+	save := func(t SavedToken) {
+		var out codec.Coder
+		t.code(&out)
+		add(t.Name, out.Encoded())
+	}
+
 	for _, t := range s.tokens.all() {
 		if !r.Includes(&t.Rights) {
 			continue
@@ -84,10 +90,10 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 		}
 		saved.PreviousUntil = now + s.timeLeft(t.PreviousUntil)
 		saved.Revoked, _ = s.tokens.revoked.byName.Get(t.Name)
-
-		var out codec.Coder
-		saved.code(&out)
-		add(t.Name, out.Encoded())
+		save(saved)
+	}
+	if r.Includes(&AllRights) {
+		s.tokens.saveRevocations(save)
 	}
 }
 

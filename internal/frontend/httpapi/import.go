@@ -48,6 +48,8 @@ type importer struct {
 	saved      []kv.SavedToken    // the tokens to restore
 	savedBytes int                // of all tokens in the backup
 	tokens     api.RestoredTokens // becomes part of done once restoreTokens has an outcome
+
+	revocations []revocation // see revocations.go
 }
 
 // importChunk is the content of one command.
@@ -113,6 +115,9 @@ func (im *importer) inSlot(run func() error) error {
 		if err := im.withRevision(run); err != nil {
 			return err
 		}
+		if err := im.restoreRevocations(); err != nil {
+			return err
+		}
 		if len(im.saved) == 0 && len(im.tokens.Omitted) == 0 {
 			return nil
 		}
@@ -130,8 +135,7 @@ func (im *importer) next() (e backupfile.Line, err error) {
 		if err != nil || e.Token == "" {
 			return e, err
 		}
-		declined := im.c.opt.has(optTokens) && !im.c.opt.isOn(optTokens) // tokens=false
-		if im.restore && !declined {
+		if im.restore {
 			if err := im.addToken(&e); err != nil {
 				return e, err
 			}

@@ -46,12 +46,23 @@ func (im *importer) bumpFloor() error {
 
 // addToken keeps the token in e for restoreTokens, or records why it is omitted.
 func (im *importer) addToken(e *backupfile.Line) error {
+	t, err := im.decodeWithinBudget(e)
+	if err != nil {
+		return err
+	}
+	if err := im.addRevocation(&t, e.Expired); err != nil {
+		return err
+	}
+	declined := im.c.opt.has(optTokens) && !im.c.opt.isOn(optTokens) // tokens=false
+	if declined || t.IsRevocation() {
+		return nil
+	}
+
 	im.savedBytes += len(e.Value)
 	if im.savedBytes > kv.MaxSavedTokenBytes {
 		return errs.ExceedsMemory
 	}
-	t, err := im.decodeWithinBudget(e)
-	if err != nil {
+	if err := im.c.reserveBody(lineBytes + int(t.Size()) + len(t.Principal)); err != nil {
 		return err
 	}
 
@@ -90,7 +101,7 @@ func (im *importer) reasonToOmit(t *kv.SavedToken, expired bool) string {
 	return ""
 }
 
-// decodeWithinBudget decodes a token and counts its memory as part of the request.
+// decodeWithinBudget decodes a token and counts its memory as part of the request in the meantime.
 func (im *importer) decodeWithinBudget(e *backupfile.Line) (kv.SavedToken, error) {
 	most := 16 * len(e.Value) // a grant of a few bytes needs 48 bytes once decoded
 	if err := im.c.reserveBody(most); err != nil {
@@ -100,7 +111,7 @@ func (im *importer) decodeWithinBudget(e *backupfile.Line) (kv.SavedToken, error
 	if err != nil {
 		return t, err
 	}
-	return t, im.c.resizeBody(lineBytes + int(t.Size()) + len(t.Principal) - most)
+	return t, im.c.resizeBody(-most)
 }
 
 // tokenCommand returns the command that creates the tokens. By default, the command succeeds only in a store that has
