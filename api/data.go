@@ -226,6 +226,9 @@ type Imported struct {
 	Skipped  int64 `json:"skipped"` // lines that had expired; with mode=create also keys that existed
 	Revision int64 `json:"revision"`
 
+	// Kept is the number of keys that an undo has not reverted, because they had changed again.
+	Kept int64 `json:"kept,omitempty"`
+
 	// FirstRevision is the revision of the first key that an undo changed. It is zero for an import.
 	FirstRevision int64 `json:"first_revision,omitempty"`
 

@@ -86,6 +86,8 @@ func (n *testNode) pass(d time.Duration) {
 
 func (n *testNode) Backups() frontend.Backups { return nil }
 
+func (n *testNode) InstanceIDs() []uint64 { return []uint64{1} }
+
 func (n *testNode) Members() []api.Member {
 	n.mu.Lock()
 	defer n.mu.Unlock()

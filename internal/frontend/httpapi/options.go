@@ -65,6 +65,8 @@ const (
 	optBase
 	optIfRevision
 	optSkipFolders
+	optGuard
+	optSeries
 
 	optIfMatch     // If-Match
 	optIfNoneMatch // If-None-Match
@@ -102,6 +104,8 @@ type callOptions struct {
 	at                time.Time     // until resolveTime has set the revision
 	base              int64
 	ifRevision        int64
+	guard             undo.Review
+	series            int64
 	change            undo.Range
 
 	check       kv.Precondition // If-Match or If-None-Match; for a read, revision 0 is a missing key
@@ -245,6 +249,8 @@ func (c *Call) checkConflicts() error {
 	switch {
 	case o.has(optPrefix) && o.has(optStart|optEnd):
 		return both("prefix", "start or end")
+	case o.has(optIfRevision) && o.has(optGuard):
+		return both("if_revision", "guard")
 	case o.has(optTTL) && o.has(optLease):
 		return both("ttl", "lease")
 	case c.read.Revision > 0 && c.read.MinRevision > c.read.Revision:
@@ -366,6 +372,13 @@ var queryOptions = map[string]queryOption{
 
 	"if_revision":  revisionOption(optIfRevision, 1, func(c *Call) *int64 { return &c.opt.ifRevision }),
 	"skip_folders": flagOption(optSkipFolders),
+	"guard": {optGuard, "the guard in the response to a dry run", func(c *Call, v string) (ok bool) {
+		c.opt.guard, ok = undo.ParseReview(v)
+		return ok
+	}},
+	"series": {optSeries, "the series in a plan", func(c *Call, v string) bool {
+		return readNumber(&c.opt.series, v, 1, math.MaxInt64)
+	}},
 
 	"change": {optChange, "a revision, or a range of revisions such as 17-42", func(c *Call, v string) bool {
 		first, last, isRange := strings.Cut(v, "-")

@@ -179,6 +179,16 @@ func (r *Reporter) Members() []api.Member {
 	return out
 }
 
+// InstanceIDs implements frontend.Cluster.
+func (r *Reporter) InstanceIDs() (ids []uint64) {
+	for _, m := range r.table().Members {
+		if m.InstanceID != 0 {
+			ids = append(ids, m.InstanceID)
+		}
+	}
+	return ids
+}
+
 var roles = map[raft.StateType]string{raft.StateLeader: api.RoleLeader, raft.StateFollower: api.RoleFollower}
 
 // Status returns what this member knows about itself and its peers.
