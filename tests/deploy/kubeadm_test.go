@@ -107,6 +107,38 @@ func TestKubeadmCheck(t *testing.T) {
 	}
 }
 
+// The step "restart" stops the member only after it has restarted the kubelet, which ends the kubelet's back-off.
+func TestKubeadmRestart(t *testing.T) {
+	t.Parallel()
+	const node = `
+		systemctl() { [[ $1 != restart ]] || echo "$*"; }
+		kill() { echo "kill $*"; }
+		sleep() { true; }
+		member_pid() { echo 7; }
+		runs_current_file() { false; }
+		check_members() { true; }
+		step_wait() { echo wait; }
+		`
+	for _, c := range []struct{ name, difference, want string }{
+		{"outdated member", "", "restart kubelet\nkill 7\nwait\n"},
+		{"upgraded member", "runs_current_file() { true; }", "wait\n"},
+		{"unhealthy cluster", "check_members() { fail unhealthy; }", ""},
+		{"member fails meanwhile", "sleep() { check_members() { fail unhealthy; }; }", "restart kubelet\n"},
+		{"kubelet does not start", "systemctl() { [[ $1 == restart ]]; }", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			root := t.TempDir()
+			functions, _, _ := strings.Cut(harness.ReadFile(t, "../../deploy/kubeadm/swap.sh"), "\nif [[ $# != 1 ]]")
+			script := strings.ReplaceAll(functions, "/opt/pontoon", root) + node + c.difference + "\nstep_restart"
+			p := harness.Run(t, harness.Command(root, nil, "bash", harness.WriteFile(t, root, "swap.sh", script)))
+			succeeded := p.Wait() == 0
+			if p.Stdout() != c.want || succeeded != strings.HasSuffix(c.want, "wait\n") {
+				t.Errorf("the step runs %q, succeeds: %t, and reports %q; want it to run %q", p.Stdout(), succeeded, p.Stderr(), c.want)
+			}
+		})
+	}
+}
+
 // serveStatus starts an HTTPS server that responds with a status, and returns its port.
 func serveStatus(t *testing.T, host string, status int) string {
 	listener, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
