@@ -60,6 +60,37 @@ func TestHelm(t *testing.T) {
 	}
 }
 
+// Kubernetes would stop a second member while one is down, so the guides do not update the pods of an impaired cluster.
+func TestHelmUpgradeChecksHealth(t *testing.T) {
+	t.Parallel()
+	withoutPods := []string{"Deploy with Helm", "Correct a failed installation", "Recover in Kubernetes", "Restore from a backup"}
+	const stubs = `kubectl() { :; }; age-keygen() { :; }; helm() { echo "helm $1"; }; pontoon() { return $verdict; }` + "\n"
+	pages, err := filepath.Glob("../../docs/*.md")
+	harness.Must(t, err)
+	checked := 0
+	for _, page := range pages {
+		for section := range strings.SplitSeq(harness.ReadFile(t, page), "\n##") {
+			heading, _, _ := strings.Cut(strings.TrimLeft(section, "# "), "\n")
+			for _, block := range harness.Submatches("(?s)```sh\n(.*?)```", section) {
+				if !strings.Contains(block, "helm upgrade") || slices.Contains(withoutPods, heading) {
+					continue
+				}
+				checked++
+				for verdict, want := range map[string]string{"0": "helm upgrade\n", "3": ""} {
+					p := harness.Run(t, harness.Command(t.TempDir(), []string{"verdict=" + verdict}, "bash", "-c", stubs+block))
+					p.Wait()
+					if p.Stdout() != want {
+						t.Errorf("if pontoon status exits with %s, %q runs %q, want %q", verdict, heading, p.Stdout(), want)
+					}
+				}
+			}
+		}
+	}
+	if checked < 2 {
+		t.Errorf("found %d procedures with helm upgrade, want at least 2", checked)
+	}
+}
+
 // release is an installation of the chart in a namespace of its own, and the operator's shell.
 type release struct {
 	*docShell
