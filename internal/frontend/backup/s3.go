@@ -1,6 +1,6 @@
 package backup
 
-// This file sends requests to the S3 server that aws.go has found.
+// This file sends requests to the S3 server that awsservers.go has chosen.
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 	"time"
 
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
-	awsconfig "github.com/aws/aws-sdk-go-v2/config"
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
@@ -45,11 +44,14 @@ func checkS3Settings(ctx context.Context, name string) error {
 	if _, _, err := splitS3Name(name); err != nil {
 		return err
 	}
-	env, err := awsconfig.NewEnvConfig()
+	env, err := readAWSVariables()
 	if err != nil {
 		return err
 	}
 	_, err = configuredServer(ctx, env)
+	if errors.Is(err, errNoFIPS) { // the profile may have the region
+		return nil
+	}
 	return err
 }
 
@@ -65,9 +67,10 @@ func send(ctx context.Context, bucket, key string, do s3Request) error {
 	if err != nil {
 		return err
 	}
-	creds, origin, err := retrieveCredentials(ctx, cfg.Credentials)
+	source := newBucketCredentials(ctx, cfg)
+	creds, origin, err := source.forRequests()
 	if err != nil {
-		return err
+		return source.hideSecrets(err)
 	}
 	transport := limitStalls(cfg.HTTPClient.(*awshttp.BuildableClient).GetTransport())
 	defer transport.CloseIdleConnections()
@@ -77,7 +80,7 @@ func send(ctx context.Context, bucket, key string, do s3Request) error {
 	if cfg.Region != noRegion { // without one, minio-go asks the server
 		s.options.Region = cfg.Region
 	}
-	return explainS3(s.followRedirect(ctx, bucket, key, do), s.host, origin)
+	return source.hideSecrets(explainS3(s.followRedirect(ctx, bucket, key, do), s.host, origin))
 }
 
 // bucketRegions maps HOST/BUCKET to the region that the server has named in a redirect. A listing precedes each upload,
@@ -114,7 +117,13 @@ func mayBeWrongRegion(r minio.ErrorResponse) bool {
 	return r.StatusCode >= http.StatusMultipleChoices && r.StatusCode <= http.StatusBadRequest
 }
 
-// explainS3 annotates an error with the settings that may have caused it. origin comes from retrieveCredentials.
+// refusesCredentials reports whether a response rejects the credentials. For a session token, Amazon uses status 400.
+func refusesCredentials(r minio.ErrorResponse) bool {
+	isDenied := r.StatusCode == http.StatusUnauthorized || r.StatusCode == http.StatusForbidden
+	return isDenied || r.Code == "ExpiredToken" || r.Code == "InvalidToken"
+}
+
+// explainS3 annotates an error with the settings that may have caused it. origin comes from forRequests.
 func explainS3(err error, host, origin string) error {
 	_, untrusted := errors.AsType[x509.UnknownAuthorityError](err)
 	response, _ := errors.AsType[minio.ErrorResponse](err)
@@ -123,6 +132,8 @@ func explainS3(err error, host, origin string) error {
 		return nil
 	case untrusted: // the error names the host
 		return fmt.Errorf("%w; set AWS_CA_BUNDLE to a file with the server's certificate authority", err)
+	case refusesCredentials(response):
+		return credentialsError{fmt.Errorf("%w (the request was sent to %s %s)", err, host, origin)}
 	case mayBeWrongRegion(response) && response.Region == "":
 		return fmt.Errorf("%w (the request was sent to %s %s); check that AWS_REGION is the bucket's region", err, host, origin)
 	case response.StatusCode != 0:

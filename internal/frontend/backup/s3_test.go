@@ -46,7 +46,7 @@ func startFakeS3(t *testing.T, region string) *fakeS3 {
 	t.Cleanup(f.Close)
 	t.Cleanup(bucketRegions.Clear)
 	t.Setenv("AWS_ENDPOINT_URL", f.URL)
-	t.Setenv("AWS_ENDPOINT_URL_STS", f.URL) // the SDK does not use the previous variable for credentials
+	t.Setenv("AWS_ENDPOINT_URL_STS", f.URL) // no request reaches Amazon, even if chooseSTS is wrong
 	t.Setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", f.URL)
 	t.Setenv("AWS_ACCESS_KEY_ID", "VARIABLE")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "dummy")
@@ -258,6 +258,12 @@ aws_secret_access_key = dummy
 [profile role]
 role_arn = Backups
 source_profile = keys
+[profile cli]
+retry_mode = legacy
+Max_Attempts: many
+disable_request_compression = True
+source_profile = keys
+role_arn = Backups
 [profile endpoint]
 endpoint_url = $URL
 ca_bundle = $BUNDLE
@@ -281,6 +287,8 @@ s3 =
 		{"web identity without a role", noKeys + "AWS_WEB_IDENTITY_TOKEN_FILE=$BUNDLE", "AssumeRoleWithWebIdentity", ""},
 		{"container", noKeys + "AWS_CONTAINER_CREDENTIALS_FULL_URI=$PLAIN/container", "CONTAINER", ""},
 		{"machine", noKeys + "AWS_EC2_METADATA_DISABLED=false", "MACHINE", ""},
+		{"unused settings", noKeys + "AWS_PROFILE=cli", "AssumeRoleBackups", ""},
+		{"unused variables", "AWS_RETRY_MODE=legacy AWS_S3_USE_ARN_REGION=1", "VARIABLE", ""},
 
 		{"metadata service disabled", noKeys, "", "sent to $HOST without credentials"},
 		{"one key", "AWS_SECRET_ACCESS_KEY=", "", "only one of the two keys"},
@@ -300,10 +308,7 @@ s3 =
 			}
 			expand := func(s string) string { return os.Expand(s, func(name string) string { return values[name] }) }
 			setFile(t, "AWS_CONFIG_FILE", expand(profiles))
-			for _, variable := range strings.Fields(c.env) {
-				name, value, _ := strings.Cut(expand(variable), "=")
-				t.Setenv(name, value)
-			}
+			setVariables(t, expand(c.env))
 
 			requireLocalServer(t, f)
 			_, err := listIfExists(t.Context(), bucketDir)

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"time"
 
 	"go.uber.org/zap"
@@ -13,38 +14,54 @@ import (
 
 // This file defines the failures that a Schedule reports.
 
-var writeTask = logging.Task{
+// task is a logging.Task whose hint is for a directory.
+type task logging.Task
+
+// Report is like logging.Task.Report, but replaces the hint if a request to a bucket has failed.
+func (t task) Report(log *zap.Logger, err error, fields ...zap.Field) {
+	_, isAboutCredentials := errors.AsType[credentialsError](err)
+	request, hasPath := errors.AsType[*fs.PathError](err)
+	switch {
+	case isAboutCredentials:
+		t.Hint = "check that the bucket's credentials are valid, and may list, get, put and delete its objects"
+	case hasPath && InBucket(request.Path):
+		t.Hint = "check the bucket, the connection to it, and its endpoint and credentials in the AWS_* variables or the profile"
+	}
+	logging.Task(t).Report(log, err, fields...)
+}
+
+var writeTask = task{
 	Name:    "backup",
 	Message: "backup failed; will retry",
 	Hint:    "check that --backup-dir is writable and has space",
 }
 
-var listTask = logging.Task{
+var listTask = task{
 	Name:    "backup listing",
 	Message: "could not list the backups",
 	Hint:    "check that --backup-dir is readable",
 	Grace:   interval, // a bucket may fail to respond once
 }
 
-var verifyTask = logging.Task{
+var verifyTask = task{
 	Name:    "backup verification",
 	Message: "a backup cannot be used; a new one will be written",
 	Hint:    "check the disk or the bucket of --backup-dir",
 }
 
-var pruneTask = logging.Task{
+var pruneTask = task{
 	Name:    "backup deletion",
 	Message: "could not delete an old backup; will retry after the next backup",
 	Hint:    "check that the member may delete files in --backup-dir",
 }
 
-var measureTask = logging.Task{
+var measureTask = task{
 	Name:    "backup measurement",
 	Message: "could not list the backups on the data's disk; they cannot be deleted when space is low",
 	Hint:    "check that --backup-dir is readable",
 }
 
-var makeRoomTask = logging.Task{
+var makeRoomTask = task{
 	Name:    "backup deletion for space",
 	Message: "could not delete old backups to free disk space",
 	Hint:    "check that the member may delete files in --backup-dir",
