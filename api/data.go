@@ -1,13 +1,7 @@
 package api
 
 import (
-	"bytes"
-	"cmp"
 	"encoding/base64"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"slices"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -107,71 +101,6 @@ func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) [
 // MarshalJSON implements json.Marshaler.
 func (e Entry) MarshalJSON() ([]byte, error) { return e.AppendJSON(nil), nil }
 
-// jsonEntry is an Entry as JSON represents it.
-type jsonEntry struct {
-	Key            *string   `json:"key"`
-	KeyB64         []byte    `json:"key_b64"`
-	Value          textBytes `json:"value"`
-	ValueB64       []byte    `json:"value_b64"`
-	CreateRevision int64     `json:"create_revision"`
-	ModRevision    int64     `json:"mod_revision"`
-	Version        int64     `json:"version"`
-	Lease          int64     `json:"lease,string"`
-	Expires        time.Time `json:"expires"`
-	TTL            string    `json:"ttl"`
-	Protected      bool      `json:"protected"`
-	Deleted        bool      `json:"deleted"`
-	Time           time.Time `json:"time"`
-}
-
-// textBytes is the content of a JSON string, whereas a []byte is base64. It is nil only if there is no string.
-type textBytes []byte
-
-// UnmarshalText implements encoding.TextUnmarshaler.
-func (t *textBytes) UnmarshalText(text []byte) error {
-	*t = append(textBytes{}, text...)
-	return nil
-}
-
-// UnmarshalJSON implements json.Unmarshaler. It ignores unknown fields, which later versions may add.
-func (e *Entry) UnmarshalJSON(data []byte) error {
-	var raw jsonEntry
-	if err := json.Unmarshal(data, &raw); err != nil {
-		return err
-	}
-	return e.set(&raw)
-}
-
-func (e *Entry) set(raw *jsonEntry) (err error) {
-	*e = Entry{
-		Key:            string(raw.KeyB64),
-		Value:          raw.ValueB64,
-		CreateRevision: raw.CreateRevision,
-		ModRevision:    raw.ModRevision,
-		Version:        raw.Version,
-		Lease:          raw.Lease,
-		Expires:        raw.Expires,
-		Protected:      raw.Protected,
-		Deleted:        raw.Deleted,
-		Time:           raw.Time,
-	}
-	switch {
-	case raw.Key != nil && raw.KeyB64 != nil, raw.Value != nil && raw.ValueB64 != nil:
-		return errors.New("api: an entry has both text and base64 for the same field")
-	case raw.Key != nil:
-		e.Key = *raw.Key
-	}
-	if raw.Value != nil {
-		e.Value = raw.Value
-	}
-
-	e.TTL, err = time.ParseDuration(cmp.Or(raw.TTL, "0s"))
-	if err != nil {
-		return fmt.Errorf("api: invalid TTL of an entry: %w", err)
-	}
-	return nil
-}
-
 // List is the response to GET /v1/kv.
 type List struct {
 	Revision int64    `json:"revision"` // that all pages of the listing show
@@ -181,28 +110,6 @@ type List struct {
 	Next     string   `json:"next,omitempty"` // cursor for after=; absent on the last page
 
 	PrefixesB64 [][]byte `json:"prefixes_b64,omitempty"`
-}
-
-// UnmarshalJSON implements json.Unmarshaler. It decodes all items in one pass, because Entry.UnmarshalJSON would scan
-// each of them again.
-func (l *List) UnmarshalJSON(data []byte) error {
-	type plain List // without this method
-	raw := struct {
-		*plain
-		Items []jsonEntry `json:"items"`
-	}{plain: (*plain)(l)}
-	// This is only an estimate. Without it, growing the slice would allocate five times its final size.
-	raw.Items = slices.Grow(raw.Items, bytes.Count(data, []byte(`{"key`)))
-	if err := json.Unmarshal(data, &raw); err != nil || raw.Items == nil {
-		return err
-	}
-	l.Items = make([]Entry, len(raw.Items))
-	for i := range raw.Items {
-		if err := l.Items[i].set(&raw.Items[i]); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // Trailer is the last line of an export.

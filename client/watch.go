@@ -1,9 +1,9 @@
 package client
 
 import (
+	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -20,6 +20,9 @@ import (
 // watchProgress is how often an idle member sends a message. If three of them are missing, the
 // member has stopped or is unreachable.
 const watchProgress = 2 * time.Second
+
+// watchBufferBytes is how much a watch reads at a time. The decoder alone would read 4 KiB.
+const watchBufferBytes = 32 << 10
 
 // maxListDelay is the longest pause after a member has sent only some of the keys. The next attempt starts over.
 const maxListDelay = 30 * time.Second
@@ -176,12 +179,11 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		w.from = revision + 1
 	}
 
-	lines := json.NewDecoder(body)
+	changes := api.NewChangeReader(bufio.NewReaderSize(body, watchBufferBytes))
 	for {
-		var change api.Change
-		err := lines.Decode(&change)
+		change, err := changes.Read()
 		_, broken := errors.AsType[connectionError](err)
-		if broken || err == io.EOF || err == io.ErrUnexpectedEOF {
+		if broken || err == io.EOF || errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil
 		}
 		if err != nil {

@@ -91,6 +91,18 @@ func TestWatchResumes(t *testing.T) {
 			wantError:   "revision_compacted",
 			wantQueries: []string{"from=3", "from=3"},
 		},
+		"the stream ends within a change": {
+			responses:   []member{streamsAndEnds(change(9, "a"), `{"revision":10,"events":[{"entry":{"key":"b"`), compacted},
+			wantChanges: []received{{revision: 9, keys: "a"}},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=10"},
+		},
+		"a member stops responding within a change": {
+			responses:   []member{streamsAndWaits(change(9, "a"), `{"revision":10,"events":[{"entry":{"key":"b"`), compacted},
+			wantChanges: []received{{revision: 9, keys: "a"}},
+			wantError:   "revision_compacted",
+			wantQueries: []string{"", "from=10"},
+		},
 		"a member stops responding": {
 			responses:   []member{streamsAndWaits(change(9, "a")), streamsAndEnds(change(10, "b")), compacted},
 			wantChanges: []received{{revision: 9, keys: "a"}, {revision: 10, keys: "b"}},
@@ -181,7 +193,7 @@ func TestWatchResumes(t *testing.T) {
 		},
 		"not JSON": {
 			responses:   []member{streamsAndEnds("<html>")},
-			wantError:   "GET /v1/watch: invalid character '<' looking for beginning of value",
+			wantError:   "GET /v1/watch: jsontext: invalid character '<' at start of value",
 			wantQueries: []string{""},
 		},
 	} {

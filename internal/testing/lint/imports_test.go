@@ -63,8 +63,11 @@ var importRules = []struct {
 	{"package api is below all groups, because the lowest one imports it", func(from, to string) bool {
 		return from == "api" && group(to) >= 0
 	}},
-	{"the Go client adds no dependencies to other programs, except x/text", func(from, to string) bool {
-		client := []string{"client", "api", "internal/base/secret", "internal/base/shell", "internal/base/textfile", "golang.org/x/text"}
+	{"the Go client adds no dependencies to other programs, except x/text and the JSON library", func(from, to string) bool {
+		client := []string{
+			"client", "api", "internal/base/secret", "internal/base/shell", "internal/base/textfile",
+			"golang.org/x/text", "github.com/go-json-experiment/json",
+		}
 		first, _, _ := strings.Cut(to, "/")
 		return within(from, client...) && !within(to, client...) && (first == "internal" || strings.Contains(first, "."))
 	}},
