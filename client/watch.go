@@ -95,8 +95,14 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 //	for config, err := range c.Follow(ctx, client.Range{Prefix: "config/"}) {
 func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, error] {
 	return func(yield func(api.List, error) bool) {
-		var list api.List
-		for change, err := range c.Watch(ctx, keys, &WatchOptions{Initial: true}) {
+		list, err := c.keepListing(ctx, keys)
+		if !yield(list, err) || err != nil {
+			return
+		}
+
+		// The watch only signals changes. Its events cannot replace a list: they do not show renewals of leases, nor
+		// whether more changes of the loop body are on their way. With From, it sends all keys only after a gap.
+		for change, err := range c.Watch(ctx, keys, &WatchOptions{Initial: true, From: list.Revision + 1}) {
 			if err == nil && change.Revision <= list.Revision {
 				continue // the latest list already contains this change
 			}

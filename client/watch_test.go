@@ -300,8 +300,7 @@ func TestFollow(t *testing.T) {
 		list := func(revision int) member { return responds(200, fmt.Sprintf(`{"revision":%d,"items":[]}`, revision)) }
 		unavailable := slices.Repeat([]member{failsWith(api.CodeNoLeader, api.OutcomeNotApplied)}, 40)
 		lists := then(append(unavailable, list(9), list(12), list(13))...)
-		changes := streamsAndEnds(initialChange(8), change(9, "a"), change(10, "b"),
-			change(11, "c"), change(12, "d"), change(13, "e"))
+		changes := streamsAndEnds(change(10, "b"), change(11, "c"), change(12, "d"), change(13, "e"))
 		watch := then(changes, failsWith(api.CodeBadRequest, ""))
 		cl, _ := newFake(t, func(req *http.Request) (*http.Response, error) {
 			if req.URL.Path == "/v1/watch" {
@@ -327,8 +326,7 @@ func TestFollow(t *testing.T) {
 
 func TestFollowStartsDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		up := then(streamsAndWaits(initialChange(8)), responds(200, `{"revision":8}`))
-		cl, _ := newFake(t, downFor(time.Minute, up))
+		cl, _ := newFake(t, downFor(time.Minute, responds(200, `{"revision":8}`)))
 		for list, err := range cl.Follow(t.Context(), Range{Prefix: "x"}) {
 			if err != nil || list.Revision != 8 {
 				t.Errorf("got %v, %v", list, err)
@@ -339,16 +337,45 @@ func TestFollowStartsDuringOutage(t *testing.T) {
 	})
 }
 
+// Follow must read the keys only once at its start, and survive an outage and a gap before its watch has begun.
+func TestFollowWatchesFromItsList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cl, f := newFake(t, then(slices.Concat(
+			[]member{responds(200, `{"revision":8}`)},
+			slices.Repeat([]member{down}, 70),
+			[]member{failsWith(api.CodeRevisionCompacted, api.OutcomeNotApplied), streamsAndWaits(initialChange(30))},
+			[]member{responds(200, `{"revision":31}`)},
+		)...))
+		var revisions []int64
+		for list, err := range cl.Follow(t.Context(), Range{Prefix: "x"}) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			revisions = append(revisions, list.Revision)
+			if len(revisions) == 2 {
+				break
+			}
+		}
+		if !slices.Equal(revisions, []int64{8, 31}) {
+			t.Errorf("got lists of revisions %d, want 8 and 31", revisions)
+		}
+		if got, want := f.asked()[1], "a GET /v1/watch?from=9&prefix=x&progress=2s"; got != want {
+			t.Errorf("the second request was %s, want %s", got, want)
+		}
+	})
+}
+
 // The pause grows while a member sends only some of the keys, because each attempt reads all of them again.
 func TestInterruptedLists(t *testing.T) {
 	firstPage := responds(200, `{"revision":8,"items":[{"key":"a"}],"next":"a"}`)
 	for name, m := range map[string]member{
-		"the initial change": streamsAndEnds(initialPart(8, "a")),
+		"the initial change": then(
+			responds(200, `{"revision":2}`),
+			failsWith(api.CodeRevisionCompacted, api.OutcomeNotApplied),
+			streamsAndEnds(initialPart(8, "a")),
+		),
 		"the second page": func(req *http.Request) (*http.Response, error) {
-			switch {
-			case req.URL.Path == "/v1/watch":
-				return streamsAndWaits(initialChange(8))(req)
-			case req.URL.Query().Has("after"):
+			if req.URL.Query().Has("after") {
 				return down(req)
 			}
 			return firstPage(req)
@@ -358,8 +385,10 @@ func TestInterruptedLists(t *testing.T) {
 			cl, f := newFake(t, after(time.Millisecond, m))
 			ctx, cancel := context.WithCancel(t.Context()) // with a deadline, one call would keep retrying its page
 			time.AfterFunc(time.Hour, cancel)
-			for range cl.Follow(ctx, Range{Prefix: "x"}) {
-				break // the error of ctx
+			for _, err := range cl.Follow(ctx, Range{Prefix: "x"}) {
+				if err != nil {
+					break // the error of ctx
+				}
 			}
 			starts := slices.DeleteFunc(f.asked(), func(request string) bool { return strings.Contains(request, "after=") })
 			if len(starts) < 80 || len(starts) > 135 {
