@@ -260,6 +260,38 @@ func TestEtcdGuide(t *testing.T) {
 	s.runOn(1, "grep -r reset /etc/default || find /var/lib -name root.key | wc -l # → 0")
 }
 
+// After either of the guide's restores, a watch that has seen later revisions learns that it must start over.
+func TestSnapshotRestoreEndsWatches(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "etcdctl", "etcdutl")
+	const heading = "Save and restore a snapshot"
+	text := sectionText(t, "etcd", heading)
+	for name, restore := range map[string]string{
+		"etcdutl": harness.Submatches("`(etcdutl snapshot restore [^`]*)`", text)[0] + " etcd.db --name etcd1" +
+			" --data-dir /var/lib/etcd/default --initial-cluster etcd1=http://10.0.0.1:2380" +
+			" --initial-advertise-peer-urls http://10.0.0.1:2380",
+		"variables": `printf '%s\n' PONTOON_INITIAL_DATA=$PWD/etcd.db ` +
+			strings.Join(harness.Submatches("`(PONTOON_\\w+=\\w+)`", text), " ") + " >> /etc/default/etcd",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newMachines(t, 1)
+			s.run("go build")
+			s.installEtcd(1, "etcd1=http://10.0.0.1:2380")
+			s.runOn(1, "install pontoon /usr/local/bin/")
+			s.swap(1)
+			s.WaitReady(1)
+			s.runOn(1, "export ETCDCTL_ENDPOINTS=http://10.0.0.1:2379; etcdctl put key saved")
+			s.runOn(1, s.section("etcd", heading)[0])
+			seen := harness.Submatches(`"revision":(\d+)`, s.shells[0].run("etcdctl put key lost -w json"))[0]
+
+			s.runOn(1, "systemctl stop etcd\nrm -r /var/lib/etcd/default\n"+restore+"\nsystemctl start etcd\n")
+			s.runOn(1, "etcdctl get key --print-value-only # → saved")
+			s.runOn(1, "timeout 20 etcdctl watch key --rev $(("+seen+" + 1)) 2>&1 || true # → …compacted…")
+		})
+	}
+}
+
 // TestSwapGuide swaps the only member of an etcd cluster, and goes back. tests/etcd covers larger clusters.
 func TestSwapGuide(t *testing.T) {
 	t.Parallel()
