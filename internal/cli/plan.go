@@ -75,12 +75,23 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	if err != nil {
 		return err
 	}
+	if !c.showsValues(f) {
+		p.Values = nil
+	}
 	text := cluster + "\n" + title + "\n" + formatPlan(p, f.dryRun) + formatDifferences(p, f.dryRun) + formatWarnings(p)
 	if f.dryRun {
 		return c.print(p, text)
 	}
 	c.PrintErr(text)
 	return nil
+}
+
+// showsValues reports whether a plan includes values. They are for a person, and must stay out of a pipeline's log.
+func (c *call) showsValues(f *planFlags) bool {
+	if *f.yes {
+		return c.canAsk() && isTerminal(c.ErrOrStderr())
+	}
+	return f.dryRun || c.canAsk()
 }
 
 func formatWarnings(p *api.Plan) string {
@@ -110,7 +121,7 @@ func formatPlan(p *api.Plan, allKeys bool) string {
 		{p.Overwrite, "overwrite", ""},
 		{p.Delete, "delete", ""},
 		{p.Keep, "keep", keepReason(p)},
-		{p.Leased, "skip", "have or had a lease, so their owners must recreate them"},
+		{p.Leased, "skip", "have or had a lease or TTL"},
 	}
 	groups = slices.DeleteFunc(groups, func(g planGroup) bool { return g.Count == 0 })
 	if len(groups) == 0 {

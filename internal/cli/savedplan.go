@@ -113,7 +113,11 @@ func (u *undoRequest) removeSaved(s *backup.Source) {
 
 // applySaved applies the lines of a saved plan. It fails unless it has changed as many keys as p shows.
 func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Imported, error) {
-	b := planBatch{request: u}
+	b := planBatch{request: u, query: url.Values{"restore": {"true"}, "match": {"*"}}}
+	b.query.Set("overwrite", fmt.Sprint(u.flags.overwrite))
+	if p.Series != 0 { // during an upgrade, a member may not know this option yet
+		b.query.Set("series", fmt.Sprint(p.Series))
+	}
 	var err error
 	if p.Delete.Count > 0 { // first, because the other keys may need the space
 		err = b.sendAll(lines, func(l backupfile.Line) bool { return l.Delete })
@@ -139,6 +143,7 @@ func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Importe
 // planBatch collects lines of a saved plan for one request at a time.
 type planBatch struct {
 	request *undoRequest
+	query   url.Values
 	body    []byte
 	items   int64
 	done    api.Imported // by all requests
@@ -177,7 +182,7 @@ func (b *planBatch) send() error {
 	ctx, cancel := context.WithTimeout(u.Context(), planBatchTimeout)
 	defer cancel()
 	var done api.Imported
-	err := u.Do(ctx, http.MethodPost, fmt.Sprint("/v1/undo?restore=true&match=*&overwrite=", u.flags.overwrite), body, &done)
+	err := u.Do(ctx, http.MethodPost, "/v1/undo?"+b.query.Encode(), body, &done)
 	if e, is := errors.AsType[*client.Error](err); is && e.Applied != nil {
 		done = *e.Applied
 	}

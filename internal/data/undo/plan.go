@@ -13,6 +13,7 @@
 //	plan.go       what happens to each key
 //	undo.go       the transactions
 //	match.go      the same plan for pontoon apply, in a single transaction
+//	review.go     the guard that ties pontoon apply to pontoon diff
 package undo
 
 import (
@@ -53,7 +54,8 @@ const (
 // the plan changes the key.
 func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
 	exists := now.ModRevision != 0
-	if old.Exists == exists && bytes.Equal(old.Value, now.Value) {
+	gainedLease := now.Lease != 0 && !old.Leased // the key will expire, whatever its value
+	if old.Exists == exists && bytes.Equal(old.Value, now.Value) && !gainedLease {
 		return false
 	}
 

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -29,6 +30,9 @@ type undoCall struct {
 	done     api.Imported
 }
 
+// maxExactInJSON is the largest integer that JavaScript and jq read exactly.
+const maxExactInJSON = 1<<53 - 1
+
 // serveUndo serves GET and POST /v1/undo.
 func (c *Call) serveUndo() error {
 	u, err := c.newUndo()
@@ -44,11 +48,15 @@ func (c *Call) serveUndo() error {
 
 	if u.Apply != nil {
 		u.done.Skipped = int64(u.Plan.Leased.Count)
+		u.done.Kept = int64(u.Plan.Keep.Count)
 		c.setRevision(u.done.Revision)
 		return c.writeJSON(http.StatusOK, u.done)
 	}
 	if err := c.req.StillAllowed(); err != nil {
 		return err
+	}
+	if u.Plan.NotAtomic {
+		u.Plan.Series = 1 + rand.Int64N(maxExactInJSON)
 	}
 	c.setRevision(u.Plan.Base)
 	return c.writeJSON(http.StatusOK, u.Plan)
@@ -71,7 +79,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 		}
 	}
 
-	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start), series: rand.Uint64()}
+	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start), series: cmp.Or(uint64(c.opt.series), rand.Uint64())}
 	u.Finder = undo.Finder{
 		Request: &c.req,
 		Store:   c.api.backend,
