@@ -19,6 +19,9 @@ type ApplyOptions struct {
 	// IfRevision, unless it is zero, makes the call fail with [api.CodePreconditionFailed] if a key under the prefix
 	// that has no lease was created, changed or deleted after this revision.
 	IfRevision int64
+	// Guard, from the result of a dry run, is an alternative to IfRevision. The call then also fails unless it makes the
+	// same changes as that dry run. It succeeds if nothing differs.
+	Guard string
 	// DryRun only returns the changes, with their values. It needs only the right to read the prefix.
 	DryRun bool
 	// KeysOnly omits the values from the result of a dry run.
@@ -34,7 +37,7 @@ const applyBufferBytes = 8 << 20
 
 // Apply makes the keys under prefix, which must end in a slash, match an export: at one revision, or not at all. It
 // writes only the keys that differ, which must fit in one transaction. It ignores the export's other keys, and those
-// with a lease. o may be nil.
+// with a lease. It fails if one of the remaining keys has a lease in the store. o may be nil.
 //
 // The export can be a backup from [Client.Backup], or lines of [api.Entry] in JSON, followed by an [api.Trailer].
 //
@@ -83,5 +86,6 @@ func (o *ApplyOptions) query(prefix string) url.Values {
 	if o.IfRevision != 0 {
 		q.Set("if_revision", strconv.FormatInt(o.IfRevision, 10))
 	}
+	option(q, "guard", o.Guard, o.Guard != "")
 	return q
 }

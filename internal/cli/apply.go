@@ -5,11 +5,15 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
+	"pontoon/client"
+	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
 )
 
@@ -19,27 +23,44 @@ func applyCommand() *cobra.Command {
 		SuggestFor: []string{"deploy", "sync"},
 		Short:      "make the keys under a prefix match a directory or an export, in one change",
 		Long: `Make the keys under P match SOURCE, at one revision or not at all. The command writes only the keys that
-differ, up to about 4 MiB, and never changes a key that has a lease. It prints the names of the keys, never their
+differ, up to about 4 MiB, and refuses a key that has a lease or TTL. It prints the names of the keys, never their
 values, and asks before it changes anything. To review the values, use pontoon diff.
 
 ` + sourceHelp,
 		Example: "  pontoon apply config --prefix prod/ --delete\n" +
-			"  pontoon apply config --prefix prod/ --delete --if-revision 812 --yes\n" +
+			"  pontoon apply config --prefix prod/ --delete --if-revision \"$GUARD\" --yes\n" +
 			"  consul kv export app/ | pontoon apply - --prefix app/ --yes",
 	}
 	f := addMatchFlags(command)
-	command.Flags().Int64Var(&f.options.IfRevision, "if-revision", 0,
-		"only if no key under P without a lease has changed since this `revision`, which pontoon diff prints")
+	ifRevision := command.Flags().String("if-revision", "", "make exactly the changes that pontoon diff has shown, "+
+		"given the `GUARD` that it prints last; with a plain revision, only check that no key has changed since")
 	yes := addYesFlag(command)
 	return clusterCommand(command, 1, 1, func(c *call) error {
-		if c.Flag("if-revision").Changed && f.options.IfRevision < 1 {
-			return &exitError{2, "--if-revision must be at least 1; pontoon diff prints the revision"}
+		if c.Flag("if-revision").Changed {
+			if err := setCondition(&f.options, *ifRevision); err != nil {
+				return err
+			}
 		}
 		if *yes {
 			return c.withMatch(f, (*match).apply)
 		}
 		return c.withMatch(f, (*match).confirmAndApply)
 	})
+}
+
+// setCondition sets the option that corresponds to the value of --if-revision.
+func setCondition(o *client.ApplyOptions, value string) error {
+	value = strings.TrimSpace(value) // it may come from a file with CRLF
+	if _, isGuard := undo.ParseReview(value); isGuard {
+		o.Guard = value
+		return nil
+	}
+	revision, err := strconv.ParseInt(value, 10, 64)
+	if err != nil || revision < 1 {
+		return &exitError{2, fmt.Sprintf("--if-revision must be at least 1, or the last word of pontoon diff, not %q", value)}
+	}
+	o.IfRevision = revision
+	return nil
 }
 
 func (m *match) apply() error {
@@ -74,6 +95,14 @@ func (m *match) confirmAndApply() error {
 		return err
 	}
 	m.PrintErr(cluster + "\n" + listChanges(plan.Changes))
+	if i := slices.IndexFunc(plan.Changes, hasLease); i >= 0 { // the member would refuse the plan after the question
+		refusal := undo.LeasedKeyError(plan.Changes[i].Key())
+		code := 2
+		if m.options.Guard != "" {
+			code = 4
+		}
+		return &exitError{code, refusal.Detail + "\n" + refusal.Hint}
+	}
 	if err := m.confirm(false); err != nil {
 		return err
 	}
@@ -81,13 +110,23 @@ func (m *match) confirmAndApply() error {
 	if _, err := saved.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	m.options.IfRevision = cmp.Or(m.options.IfRevision, plan.Revision)
+	m.options.IfRevision = 0 // the preview has checked the revisions up to its own
+	if err := setCondition(&m.options, guardOf(plan)); err != nil {
+		return err
+	}
 	done, err := m.Apply(m.Context(), m.prefix, saved, &m.options)
 	if err != nil {
 		return err
 	}
 	return m.report(done, m.describeApplied(done))
 }
+
+// guardOf returns the value of --if-revision for a dry run. During an upgrade, a member may return only the revision.
+func guardOf(plan api.Applied) string { return cmp.Or(plan.Guard, fmt.Sprint(plan.Revision)) }
+
+func hasLease(change api.KeyChange) bool { return change.Before != nil && change.Before.Lease != 0 }
+
+const leaseMark = "\t(has a lease or TTL)"
 
 // listChanges returns one line for each key.
 func listChanges(changes []api.KeyChange) string {
@@ -99,17 +138,20 @@ func listChanges(changes []api.KeyChange) string {
 		} else if change.After == nil {
 			action = "delete"
 		}
-		fmt.Fprintf(&b, "  %-9s  %s\n", action, printableKey(change.Key()))
+		name := printableKey(change.Key())
+		if hasLease(change) {
+			name += leaseMark
+		}
+		fmt.Fprintf(&b, "  %-9s  %s\n", action, name)
 	}
 	return b.String()
 }
-
-func printableKey(key string) string { return escapeUnprintable(oneLine(key)) }
 
 func (m *match) describeApplied(done api.Applied) string {
 	if len(done.Changes) == 0 {
 		return fmt.Sprintf("The keys already match at revision %d.\n", done.Revision)
 	}
+	rollback := m.commandLine("undo", "--change", fmt.Sprint(done.Revision), "--prefix", m.prefix, "--whole")
 	return fmt.Sprintf("Changed %s at revision %d. To reverse this, run: %s\n",
-		countKeys(len(done.Changes)), done.Revision, m.commandLine("undo", "--change", fmt.Sprint(done.Revision)))
+		countKeys(len(done.Changes)), done.Revision, rollback)
 }

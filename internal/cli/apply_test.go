@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -55,10 +56,11 @@ func TestDiffAndApply(t *testing.T) {
 --- /dev/null
 +++ "prod/title\x1b"
 @@ -0,0 +1,1 @@
-+\x1b[2J\u202e\r
-5 keys would change. To apply only what you see here, use --if-revision 4
++⟨\x1b⟩[2J⟨\u202e⟩⟨\r⟩
+5 keys would change. To apply only what you see here, use --if-revision GUARD
 `
 	want = strings.Replace(want, "SUM", fmt.Sprintf("%x", digest([]byte("\x89\x00"))), 1)
+	stdout = regexp.MustCompile(`4-[0-9a-f]{24}`).ReplaceAllString(stdout, "GUARD")
 	if code != 4 || stdout != want || stderr != "" {
 		t.Errorf("diff: exit code %d, %q and\n%s\nwant 4 and\n%s", code, stderr, stdout, want)
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
+	"pontoon/internal/data/undo"
 )
 
 func diffCommand() *cobra.Command {
@@ -19,15 +21,16 @@ func diffCommand() *cobra.Command {
 		Use:        "diff SOURCE --prefix P",
 		SuggestFor: []string{"compare", "plan"},
 		Short:      "show what pontoon apply would change, with the values",
-		Long: `Show everything that pontoon apply would change, as a unified diff, and the revision for its --if-revision.
-Binary values are summarized, and control characters are escaped. The exit code is 0 if nothing differs, and 4
-otherwise. The command needs only the right to read P.
+		Long: `Show everything that pontoon apply would change, as a unified diff, and the guard for its --if-revision.
+Binary values are summarized, and invisible characters are escaped, as in ⟨\r⟩. A key that has a lease or TTL always
+differs. The exit code is 0 if nothing differs, and 4 otherwise. The command needs only the right to read P.
 
 ` + sourceHelp,
 		Example: "  pontoon diff config --prefix prod/ --delete",
 	}
 	f := addMatchFlags(command)
 	f.options.DryRun = true
+	command.Flags().BoolVar(&f.options.KeysOnly, "names-only", false, "print no values, for logs that others can read")
 	return clusterCommand(command, 1, 1, func(c *call) error { return c.withMatch(f, (*match).diff) })
 }
 
@@ -38,14 +41,22 @@ func (m *match) diff() error {
 	}
 
 	var b strings.Builder
-	for _, change := range plan.Changes {
-		writeDiff(&b, change)
+	if m.options.KeysOnly {
+		b.WriteString(listChanges(plan.Changes))
+	} else {
+		for _, change := range plan.Changes {
+			writeDiff(&b, change)
+		}
+	}
+	if i := slices.IndexFunc(plan.Changes, hasLease); i >= 0 {
+		refusal := undo.LeasedKeyError(plan.Changes[i].Key())
+		fmt.Fprintf(&b, "Warning: pontoon apply %s; %s\n", refusal.Detail, refusal.Hint)
 	}
 	summary := "No keys differ."
 	if len(plan.Changes) > 0 {
 		summary = countKeys(len(plan.Changes)) + " would change."
 	}
-	fmt.Fprintf(&b, "%s To apply only what you see here, use --if-revision %d\n", summary, plan.Revision)
+	fmt.Fprintf(&b, "%s To apply only what you see here, use --if-revision %s\n", summary, guardOf(plan))
 	if err := m.print(plan, b.String()); err != nil || len(plan.Changes) == 0 {
 		return err
 	}
@@ -56,11 +67,18 @@ func (m *match) diff() error {
 func writeDiff(b *strings.Builder, change api.KeyChange) {
 	oldName, oldText := diffSide(change.Before)
 	newName, newText := diffSide(change.After)
+	if hasLease(change) {
+		oldName += leaseMark
+	}
 	fmt.Fprintf(b, "--- %s\n+++ %s\n", oldName, newName)
 
 	_, hunks, _ := strings.Cut(string(diff.Diff("", oldText, "", newText)), "+++ \n")
+	var lines []string
 	for line := range strings.Lines(hunks) {
-		b.WriteString(escapeUnprintable(strings.TrimSuffix(line, "\n")) + "\n")
+		lines = append(lines, strings.TrimSuffix(line, "\n"))
+	}
+	for _, line := range showDiffLines(lines) {
+		b.WriteString(line + "\n")
 	}
 }
 

@@ -36,9 +36,9 @@ func formatDifferences(p *api.Plan, complete bool) string {
 		if !complete {
 			differences = shortenDiff(differences)
 		}
-		lines = append(lines, "  "+oneLine(v.Key))
-		for _, line := range differences {
-			lines = append(lines, "    "+escapeUnprintable(line))
+		lines = append(lines, "  "+printableKey(v.Key))
+		for _, line := range showDiffLines(differences) {
+			lines = append(lines, "    "+line)
 		}
 		omitted--
 	}
@@ -123,7 +123,7 @@ func skipCommonStart(removed, added string) (string, string) {
 	return "- …" + string(a[start:]), "+ …" + string(b[start:])
 }
 
-// escapeUnprintable escapes the characters with which a value could control the terminal, or hide a difference.
+// escapeUnprintable escapes the characters with which a value could control the terminal.
 func escapeUnprintable(line string) string {
 	var b strings.Builder
 	for _, r := range line {

@@ -19,7 +19,7 @@ func TestFormatDifferences(t *testing.T) {
 		{nil, new(""), "k\n    + \n"},
 		{new("@@"), nil, "k\n    - @@\n"},
 		{new("a\n"), new("a"), "k\n      a\n    - \n"},
-		{nil, new("\x1b[2J\r\u202e"), `+ \x1b[2J\r\u202e`},
+		{nil, new("\x1b[2J\r\u202e"), `+ ⟨\x1b⟩[2J⟨\r⟩⟨\u202e⟩`},
 		{new(long + "wrong" + long), new(long + "right" + long), "éright"},
 		{nil, new(strings.Repeat("line\n", 500)), "line\n    (shortened; --dry-run shows more)\n"},
 	} {

@@ -24,6 +24,12 @@ type Match struct {
 	SkipFolders bool  // the source's folders are not created, but those that exist are not deleted either
 	IfRevision  int64 // unless it is zero, no key without a lease may have changed since
 	Restricted  bool  // errors must not reveal the hidden history; see history.History.Hidden
+	DryRun      bool  // keys with a lease are listed as changes, instead of being refused
+
+	// Review, unless it is zero, is an alternative to IfRevision. Plan then fails unless it finds the reviewed changes or
+	// none. InstanceIDs are the keys that it is checked with.
+	Review      Review
+	InstanceIDs []uint64
 
 	MaxKeyBytes   int   // of a key that is written
 	MaxValueBytes int64 // of a value that is written
@@ -105,12 +111,13 @@ func (m *Match) skips(v *Version) bool { return m.SkipFolders && IsFolder(v.Key,
 // Plan compares the source with base, which must be the current revision of its state.
 func (m *Match) Plan(base *kv.View) (*Difference, error) {
 	span := record.Prefix(m.Prefix)
-	if err := m.checkRevision(base.State(), span); err != nil {
+	if err := m.checkRevision(base.State(), m.IfRevision); err != nil {
 		return nil, err
 	}
 
-	d := &Difference{Guard: kv.Guard{Span: span, Since: base.Revision(), Complete: m.Delete, Strict: m.IfRevision != 0}}
-	planner := Planner{Overwrite: true, Delete: m.Delete}
+	strict := m.IfRevision != 0 || m.Review.Revision != 0
+	d := &Difference{Guard: kv.Guard{Span: span, Since: base.Revision(), Complete: m.Delete, Strict: strict}}
+	planner := Planner{Overwrite: true, Delete: m.Delete, Leases: true, CountsOnly: true}
 	var size txnSize
 	err := m.source(base)(func(v *Version) error {
 		if err := m.Stop(); err != nil {
@@ -118,6 +125,7 @@ func (m *Match) Plan(base *kv.View) (*Difference, error) {
 		}
 		now, _ := base.Get(v.Key)
 		switch {
+		case !v.Exists && now.Lease != 0: // Delete spares the key
 		case planner.Add(v, &now):
 			d.Changes = append(d.Changes, Change{Before: now, After: v})
 			if len(d.Changes) > m.reserved {
@@ -127,19 +135,52 @@ func (m *Match) Plan(base *kv.View) (*Difference, error) {
 				}
 			}
 			return m.count(&size, v)
-		case !v.Exists: // the key has a lease, so it stays
-		case !bytes.Equal(v.Value, now.Value):
-			return &errs.Error{
-				Err:    errs.BadRequest,
-				Detail: "cannot change " + errs.Quote(v.Key) + ", because it has a lease or a TTL",
-				Hint:   "remove the key from the source, delete it, or wait until it has expired",
-			}
 		default:
 			d.Guard.Kept = max(d.Guard.Kept, now.ModRevision)
 		}
 		return nil
 	})
-	return d, err
+	if err != nil || len(d.Changes) == 0 {
+		return d, err
+	}
+	return d, m.checkChanges(base.State(), d.Changes)
+}
+
+const reviewAgainHint = "review the differences again with pontoon diff, and use its last word"
+
+// checkChanges returns an error if the changes are not the reviewed ones, or cannot be made.
+func (m *Match) checkChanges(s *kv.State, changes []Change) error {
+	isReviewed := m.Review.Revision != 0
+	if err := m.checkRevision(s, m.Review.Revision); err != nil {
+		return err
+	}
+	if isReviewed && !m.Review.covers(changes, m.InstanceIDs) {
+		return &errs.Error{
+			Err: errs.Precondition,
+			Detail: "these are not the changes that were reviewed: the source, the options, a key with a TTL, " +
+				"or the cluster's members have changed",
+			Hint: reviewAgainHint,
+		}
+	}
+
+	i := slices.IndexFunc(changes, func(c Change) bool { return c.Before.Lease != 0 })
+	if i < 0 || m.DryRun {
+		return nil
+	}
+	failure := LeasedKeyError(changes[i].Before.Key)
+	if isReviewed {
+		failure.Err = errs.Precondition
+	}
+	return failure
+}
+
+// LeasedKeyError returns the error for a key of the source that has a lease in the store.
+func LeasedKeyError(key string) *errs.Error {
+	return &errs.Error{
+		Err:    errs.BadRequest,
+		Detail: "cannot deploy " + errs.Quote(key) + ", because it has a lease or a TTL",
+		Hint:   "make the key permanent with pontoon put, wait until it has expired, or remove it from the source",
+	}
 }
 
 // source returns the versions that base is compared with. Unlike those of other sources, they stay valid.
@@ -148,7 +189,7 @@ func (m *Match) source(base *kv.View) Source {
 		for i := range m.versions {
 			v := &m.versions[i]
 			if m.skips(v) {
-				if now, exists := base.Get(v.Key); !exists || len(now.Value) > 0 {
+				if now, exists := base.Get(v.Key); !exists || len(now.Value) > 0 || now.Lease != 0 {
 					continue
 				}
 			}
@@ -164,25 +205,26 @@ func (m *Match) source(base *kv.View) Source {
 	return source
 }
 
-// checkRevision returns errs.Precondition unless the history shows that IfRevision holds.
-func (m *Match) checkRevision(s *kv.State, span record.Span) error {
-	if m.IfRevision == 0 {
+// checkRevision returns errs.Precondition unless since is zero, or the history shows that no key without a lease has
+// changed after that revision.
+func (m *Match) checkRevision(s *kv.State, since int64) error {
+	if since == 0 {
 		return nil
 	}
-	failure := &errs.Error{Err: errs.Precondition, Hint: "review the differences again with pontoon diff, and use its revision"}
-	key, revision, found := s.Conflict(&kv.Guard{Span: span, Since: m.IfRevision, Strict: true}, nil)
+	failure := &errs.Error{Err: errs.Precondition, Hint: reviewAgainHint}
+	key, revision, found := s.Conflict(&kv.Guard{Span: record.Prefix(m.Prefix), Since: since, Strict: true}, nil)
 	switch {
-	case m.IfRevision > s.Revision():
-		failure.Detail = fmt.Sprintf("revision %d is not from this cluster, which is at revision %d", m.IfRevision, s.Revision())
+	case since > s.Revision():
+		failure.Detail = fmt.Sprintf("revision %d is not from this cluster, which is at revision %d", since, s.Revision())
 	case !found:
 		return nil
 	case key == "":
 		failure.Detail = fmt.Sprintf("cannot tell what has changed since revision %d, because the history only reaches "+
-			"back to revision %d", m.IfRevision, s.History().Compacted())
+			"back to revision %d", since, s.History().Compacted())
 	case m.Restricted && revision <= s.History().Hidden():
-		failure.Detail = fmt.Sprintf("a key under %s was changed after revision %d", errs.Quote(m.Prefix), m.IfRevision)
+		failure.Detail = fmt.Sprintf("a key under %s was changed after revision %d", errs.Quote(m.Prefix), since)
 	default:
-		failure.Detail = fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, m.IfRevision)
+		failure.Detail = fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, since)
 	}
 	return failure
 }

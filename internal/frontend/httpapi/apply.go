@@ -55,6 +55,9 @@ func (c *Call) serveApply() error {
 		SkipFolders:   c.opt.isOn(optSkipFolders),
 		IfRevision:    c.opt.ifRevision,
 		Restricted:    c.req.Restricted(),
+		DryRun:        c.opt.isOn(optDryRun),
+		Review:        c.opt.guard,
+		InstanceIDs:   c.api.backend.InstanceIDs(),
 		MaxKeyBytes:   c.api.limits.MaxKeyBytes,
 		MaxValueBytes: c.api.limits.MaxValueBytes,
 		MaxBytes:      c.api.limits.MaxTxnBytes,
@@ -126,7 +129,7 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 		if err != nil {
 			return 0, nil, err
 		}
-		if len(d.Changes) == 0 || c.opt.isOn(optDryRun) {
+		if len(d.Changes) == 0 || a.DryRun {
 			return base.Revision(), d.Changes, c.req.StillAllowed()
 		}
 
@@ -155,15 +158,19 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 
 // respond sends an api.Applied.
 func (a *applyCall) respond(revision int64, changes []undo.Change) {
-	keysOnly := !a.c.opt.isOn(optDryRun) || a.c.opt.isOn(optKeys)
+	keysOnly := !a.DryRun || a.c.opt.isOn(optKeys)
 	written := revision
-	if a.c.opt.isOn(optDryRun) {
+	if a.DryRun {
 		written++ // if the changes were applied now
 	}
 
 	a.c.setRevision(revision)
 	p := a.c.startPieces(headerJSON)
-	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"changes":[`, revision)
+	p.buf = fmt.Appendf(p.buf, `{"revision":%d,`, revision)
+	if a.DryRun {
+		p.buf = fmt.Appendf(p.buf, `"guard":"%s",`, undo.NewReview(revision, changes, a.c.api.backend.InstanceIDs()))
+	}
+	p.buf = append(p.buf, `"changes":[`...)
 	p.elements(len(changes), func(i int) {
 		change := &changes[i]
 		separator := "{"

@@ -36,6 +36,8 @@ func TestApply(t *testing.T) {
 		{call: call, body: backupOf("p/a=1", "p/b=1", "p/a=2"), status: 400, text: "~twice"},
 		{call: call, body: backupOf("p/a=1", `{"key":"p/b","delete":true}`), status: 400, text: "~not an export"},
 		{call: call, body: backupOf("p/a=1", "p/lock=mine"), status: 400, text: "~has a lease"},
+		{call: call, body: backupOf("p/a=1", "p/lock="), status: 400, text: "~has a lease"},
+		{call: call + "&dry_run", body: backupOf("p/lock="), status: 200, text: `~"changes":[{"before":{"key":"p/lock"`},
 		{call: call, body: `{"key":"p/a","value":"1"}` + "\n", status: 400, code: api.CodeIncomplete},
 		{call: call + "&timeout=1m", body: backupOf(large...), status: 413, code: api.CodeTooLarge},
 		{call: call + "&timeout=1m", body: backupOf(large[0] + "v"), status: 413, code: api.CodeTooLarge},

@@ -1,0 +1,145 @@
+package cli
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// directory returns the arguments that select a new directory with these files as the source for p/.
+func directory(t *testing.T, files map[string]string) string {
+	dir := t.TempDir()
+	writeFiles(t, dir, files)
+	return " " + oneWord(dir) + " --prefix p/"
+}
+
+// exits runs a command that must end with an exit code, and returns all its output.
+func (u user) exits(want int, args string) string {
+	u.Helper()
+	code, stdout, stderr := runCommand(u.T, append(words(args), "--endpoints", u.endpoint)...)
+	if code != want {
+		u.Fatalf("%s: exit code %d, want %d:\n%s%s", args, code, want, stderr, stdout)
+	}
+	return stderr + stdout
+}
+
+// review returns the flag with the guard for a source that differs.
+func (u user) review(source string) string {
+	u.Helper()
+	output := strings.Fields(u.exits(4, "diff"+source))
+	return " --if-revision " + output[len(output)-1]
+}
+
+func TestGuardCoversTheReview(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put p/host db1", "put p/pool 10", "put p/extra 1")
+	files := map[string]string{"host": "db2", "pool": "10"}
+	guard := u.review(directory(t, files))
+	for _, source := range []string{
+		directory(t, files) + " --delete",
+		directory(t, map[string]string{"host": "db3", "pool": "10"}),
+		directory(t, map[string]string{"host": "db2", "pool": "10", "new": ""}),
+	} {
+		u.exits(4, "apply --yes"+source+guard)
+		u.runWith(strings.NewReader("y\n"), "apply"+source+guard, "^ these are not the changes that were reviewed")
+	}
+	u.exits(2, "apply --yes"+directory(t, files)+guard+"0")
+	u.run("ls --values", "^p/extra\t1\np/host\tdb1\np/pool\t10\n <nil>")
+
+	u.succeed("put elsewhere 1", "put p/lock me --ttl 1h")
+	u.run("apply --yes"+directory(t, files)+guard, "Changed 1 key at revision 7")
+	u.run("apply --yes"+directory(t, files)+guard, "already match.*<nil>")
+	u.succeed("undo --change 7 --yes")
+	u.exits(4, "apply --yes"+directory(t, files)+guard) // a repeated job must not revert the rollback
+
+	guard = u.review(directory(t, files))
+	u.runWith(strings.NewReader("y\n"), "apply"+directory(t, files)+guard, "Changed 1 key")
+}
+
+// A guard is no test for a guessed value, even with an identical cluster.
+func TestGuardDependsOnTheCluster(t *testing.T) {
+	t.Parallel()
+	source := directory(t, map[string]string{"password": "swordfish"})
+	u := newUser(t)
+	guard := u.review(source)
+	if newUser(t).review(source) == guard {
+		t.Errorf("two clusters have the same%s", guard)
+	}
+	for _, flags := range []string{" --names-only", " --names-only --json"} {
+		got := u.exits(4, "diff"+source+flags)
+		if strings.Contains(got, "swordfish") || !strings.Contains(got, "p/password") || !strings.Contains(got, words(guard)[1]) {
+			t.Errorf("diff%s prints %q, want the key and%s, but no value", flags, got, guard)
+		}
+	}
+}
+
+func TestKeyWithTTLDiffers(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put p/host standby --ttl 1h", "put p/pool 99", "put p/lock me --ttl 1h")
+	for _, host := range []string{"primary", "standby"} {
+		source := directory(t, map[string]string{"host": host, "pool": "10"}) + " --delete"
+		u.run("diff"+source, `^--- p/host\t.has a lease or TTL.*\+\+\+ p/pool.*pontoon put.*2 keys would change`)
+		u.run("diff --names-only"+source, `^  overwrite  p/host\t.has a lease or TTL.\n  overwrite  p/pool\n`)
+		u.run("apply --yes"+source, `cannot deploy "p/host".*pontoon put`)
+		u.runWith(strings.NewReader("y\n"), "apply"+source, `p/pool\n cannot deploy "p/host".*pontoon put`)
+		u.exits(4, "apply --yes"+source+u.review(source))
+	}
+	u.succeed("put p/host standby")
+	u.run("apply --yes --delete"+directory(t, map[string]string{"host": "standby", "pool": "10"}), "Changed 1 key")
+}
+
+// deployPassword changes a host and its password at revision 4, and returns the rollback that apply has printed.
+func (u user) deployPassword() string {
+	u.succeed("put p/host db1", "put p/password swordfish")
+	output := u.exits(0, "apply --yes"+directory(u.T, map[string]string{"host": "db2", "password": "marlin"}))
+	return regexp.MustCompile(`run: pontoon (.*) --endpoints`).FindStringSubmatch(output)[1] + " --yes"
+}
+
+func TestRollbackIsWhole(t *testing.T) {
+	t.Parallel()
+	for _, hotfix := range []string{"put p/host replica", "del p/host", "put p/host replica --ttl 1h", "put p/host db1 --ttl 1h"} {
+		t.Run(hotfix, func(t *testing.T) {
+			u := newUser(t)
+			rollback := u.deployPassword()
+			u.succeed(hotfix)
+			if got := u.exits(4, rollback); !strings.Contains(got, "add --overwrite") {
+				t.Errorf("the rollback does not name --overwrite:\n%s", got)
+			}
+			u.run("get p/password", "^marlin ")
+
+			if strings.Contains(hotfix, "--ttl") {
+				u.exits(4, rollback+" --overwrite")
+				u.succeed("put p/host permanent")
+			}
+			u.exits(0, rollback+" --overwrite")
+			u.run("ls --values", "^p/host\tdb1\np/password\tswordfish\n <nil>")
+		})
+	}
+}
+
+func TestRollbackNeedsRightsForAllKeys(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	rollback := u.deployPassword()
+	token := regexp.MustCompile(`ptn_\S+`)
+	admin := " --token " + token.FindString(u.exits(0, "token create admin --write= --cluster --tokens"))
+	narrow := " --token " + token.FindString(u.exits(0, "token create narrow --write p/host"+admin))
+	u.exits(1, rollback+narrow)
+	u.run("get p/host"+admin, "^db2 ")
+}
+
+func TestUndoInPipeline(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.deployPassword()
+	u.succeed("put p/host replica")
+	u.runWith(os.Stdin, "undo --change 4 --dry-run", "swordfish")
+	output := u.exits(1, "undo --change 4") + u.exits(0, "undo --change 4 --yes --dry-run --json")
+	output += u.exits(0, "undo --change 4 --yes --json")
+	if strings.Contains(output, "swordfish") || strings.Contains(output, "marlin") || !strings.Contains(output, `"kept":1`) {
+		t.Errorf("want no values, and one kept key in:\n%s", output)
+	}
+}
