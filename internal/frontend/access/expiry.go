@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
 
@@ -62,9 +63,11 @@ func openSecret(t *kv.Token, secret string) (hash [sha256.Size]byte, expiry time
 // acceptsSecret reports whether a secret identifies the client as t.
 func (c *Caller) acceptsSecret(t *kv.Token, secret string) bool {
 	hash, expiry := openSecret(t, secret)
-	if !t.HasSecret(hash) {
-		return false
-	}
+	return t.HasSecret(hash) && (c.beganInTime(t, expiry) || c.MayHaveExpired)
+}
+
+// beganInTime reports whether the call began before its login expired. expiry comes from openSecret.
+func (c *Caller) beganInTime(t *kv.Token, expiry time.Time) bool {
 	if expiry.IsZero() {
 		isLogin := t.Salt != ""
 		return !isLogin || c.acceptsPermanentLogin()
@@ -72,10 +75,38 @@ func (c *Caller) acceptsSecret(t *kv.Token, secret string) bool {
 	return c.began().Before(expiry)
 }
 
-// permanentLogins records when the latest call began that used a login without an expiry before expiringLevel.
+// ErrLoginJustEnded means that the client may have logged in only a moment ago, just before the cluster reached
+// expiringLevel.
+var ErrLoginJustEnded error = &errs.Error{Err: ErrUnknownToken, Detail: "an upgrade has ended the login; log in again"}
+
+// justEnded is how long a member returns ErrLoginJustEnded, from when it first rejects a login without an expiry.
+const justEnded = 5 * time.Second
+
+// CheckLogin returns ErrUnknownToken or ErrLoginJustEnded if Authorize has succeeded only because of MayHaveExpired.
+func (c *Caller) CheckLogin() error {
+	if c.HasAllRights() || len(c.Authorization) == 0 {
+		return nil
+	}
+	_, secret := parseToken(c.bearerToken())
+	_, expiry := openSecret(c.Token, secret)
+	if c.beganInTime(c.Token, expiry) {
+		return nil
+	}
+
+	p := &c.Access.permanentLogins
+	p.Lock()
+	defer p.Unlock()
+	if expiry.IsZero() && time.Since(p.firstRejected) < justEnded {
+		return ErrLoginJustEnded
+	}
+	return ErrUnknownToken
+}
+
+// permanentLogins records the calls that used a login without an expiry.
 type permanentLogins struct {
 	sync.Mutex
-	latest time.Time
+	latest        time.Time // when the latest such call began before expiringLevel
+	firstRejected time.Time
 }
 
 // acceptsPermanentLogin reports whether the call may use a login without an expiry. Such logins end when the cluster
@@ -95,7 +126,11 @@ func (c *Caller) acceptsPermanentLogin() bool {
 	if !expire && !replaying && began.After(p.latest) {
 		p.latest = began
 	}
-	return !expire || !began.After(p.latest)
+	accepted := !expire || !began.After(p.latest)
+	if !accepted && p.firstRejected.IsZero() {
+		p.firstRejected = time.Now()
+	}
+	return accepted
 }
 
 // began returns Began, or the current time if Began is zero.

@@ -46,6 +46,7 @@ func (m *eventMessage) load(w *oneWatch, events iter.Seq[*history.Event], cache 
 
 // measure adds an event to the last fragment, or to a new one.
 func (m *eventMessage) measure(e *history.Event) (more bool) {
+	m.watch.resumeAt = e.Revision + 1
 	size := encodedSize(e, m.watch.prev)
 	if len(m.fragments) == 0 {
 		m.fragments = append(m.fragments, fragment{first: 0, next: 1, size: size})
