@@ -110,14 +110,19 @@ func (n *testNode) awaitUnavailable(ctx context.Context) error {
 func defaultTick(cfg *config.Config) { cfg.TickInterval = 100 * time.Millisecond }
 
 // A member is unavailable for as long as another cluster keeps calling it, and then serves its own data again.
+// Its leases do not expire while it refuses their renewals.
 func TestClaimedMemberIsUnavailable(t *testing.T) {
 	withCluster(t, 1, defaultTick, func(t *testing.T, c *testCluster) {
 		c.level()
 		c.monitor()
 		n := c.leader()
 		n.mustPut("k", "v")
+		for _, command := range []*kv.Command{{Op: kv.OpGrant, Lease: 7, TTL: 8 * time.Second}, {Op: kv.OpPut, Key: "lock", Lease: 7}} {
+			_, err := n.store.Propose(c.ctx(), command)
+			must(t, err)
+		}
 		for range 5 {
-			n.store.Claimed()
+			n.store.Claimed(3)
 			synctest.Wait()
 			if _, why := n.store.Unavailable(); !errors.Is(why, errs.Outdated) {
 				t.Fatalf("a claimed member is unavailable with %v, want %v", why, errs.Outdated)
@@ -130,7 +135,44 @@ func TestClaimedMemberIsUnavailable(t *testing.T) {
 		}
 		n.wantVerdict(nil, 10*time.Second)
 		n.mustGet("k", "v")
+		time.Sleep(3 * time.Second) // the client has not noticed yet
+		n.mustGet("lock", "")
 	})
+}
+
+// The other cluster stops calling when the operator removes this member from it. A second cluster must not serve then.
+func TestSecondClusterStaysUnavailable(t *testing.T) {
+	for name, tt := range map[string]struct {
+		written, restarted bool
+		callers            []uint64
+		want               bool
+	}{
+		"never written":         {callers: []uint64{2}, want: true},
+		"called by two members": {written: true, callers: []uint64{2, 3}, want: true},
+		"after a restart":       {written: true, restarted: true, callers: []uint64{2, 3}, want: false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, defaultTick, func(t *testing.T, c *testCluster) {
+				n := c.leader()
+				if tt.written {
+					n.mustPut("k", "v")
+				}
+				if tt.restarted {
+					must(t, c.stop(n.id))
+					n = c.start(n.id)
+				}
+				c.monitor()
+				for _, id := range tt.callers {
+					n.store.Claimed(id)
+					synctest.Wait()
+				}
+				time.Sleep(time.Minute) // no member calls anymore
+				if _, why := n.store.Unavailable(); (why != nil) != tt.want {
+					t.Errorf("the member is unavailable with %v, want unavailable: %v", why, tt.want)
+				}
+			})
+		})
+	}
 }
 
 func TestOutdatedMemberIsUnavailable(t *testing.T) {

@@ -109,6 +109,7 @@ type Status struct {
 	Peers []Peer            `json:"peers"` // all other members
 
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
+	Upgrade  string   `json:"upgrade,omitempty"`  // which members hold Level back, why, and what to do
 }
 
 // HistoryStatus describes how far back undo reaches without a backup.

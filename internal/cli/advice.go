@@ -32,8 +32,8 @@ func (s survey) advice() (all []string) {
 	if advice := s.historyAdvice(); advice != "" {
 		all = append(all, advice)
 	}
-	if versions := s.versions(); len(versions) > 1 {
-		all = append(all, fmt.Sprintf("the members run different versions (%s): finish the upgrade", strings.Join(versions, ", ")))
+	if advice := s.upgradeAdvice(); advice != "" {
+		all = append(all, advice)
 	}
 	if n := s.voters(); n > 0 && n%2 == 0 {
 		all = append(all, fmt.Sprintf("%d voters tolerate no more failures than %d: add or remove one", n, n-1))
@@ -100,13 +100,32 @@ func (s survey) findSmallDisks() {
 	}
 }
 
-// versions returns the distinct versions of the members that have responded.
-func (s survey) versions() (all []string) {
+// upgradeAdvice returns the members' own advice about an unfinished upgrade. There is none between builds of the same
+// level, or if the statuses have passed through a build before level 3; it then compares the builds.
+func (s survey) upgradeAdvice() string {
+	builds := map[string][]string{} // the names of the members that run each build
 	for _, status := range s.statuses() {
-		all = append(all, status.Version)
+		if status.Upgrade != "" {
+			return oneLine(status.Upgrade)
+		}
+		build := status.Version
+		if status.Commit != "" && status.Commit != "unknown" {
+			build += " from commit " + status.Commit
+		}
+		if _, isRecent := status.Flags[config.MaxLevelFlag]; status.Level > 0 && !isRecent {
+			build += " before feature level 3"
+		}
+		builds[build] = append(builds[build], s.name(status.ID))
 	}
-	slices.Sort(all)
-	return slices.Compact(all)
+	if len(builds) < 2 {
+		return ""
+	}
+
+	var parts []string
+	for _, build := range slices.Sorted(maps.Keys(builds)) {
+		parts = append(parts, build+" on member "+strings.Join(builds[build], ", "))
+	}
+	return "the members run different builds (" + strings.Join(parts, "; ") + "): finish the upgrade"
 }
 
 // findUnprotectedPeerPorts adds advice for each member whose peer port bypasses authentication.
@@ -130,7 +149,7 @@ func (s survey) compareFlags() {
 		case !strings.HasPrefix(flag, "listen-"):
 			return status.Flags[flag]
 		case port == "":
-			return "not set"
+			return config.NotSet
 		case len(hosts) < len(s): // members on one host need different ports
 			return "set"
 		}

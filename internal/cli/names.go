@@ -11,14 +11,8 @@ import (
 
 // This file decides what the commands call a member. The console does the same, in members.js.
 
-// givenName returns a member's name if it comes from etcd's settings, and otherwise "". A generated name would be
-// misleading: after member 3 has been replaced, pontoon-4 runs in the pod pontoon-3.
-func givenName(id uint64, name string) string {
-	if name == membership.GeneratedName(id) {
-		return ""
-	}
-	return oneLine(name)
-}
+// givenName returns membership.GivenName as one line.
+func givenName(id uint64, name string) string { return oneLine(membership.GivenName(id, name)) }
 
 // displayName returns a member's givenName, or its ID if it has none.
 func displayName(id uint64, name string) string { return cmp.Or(givenName(id, name), fmt.Sprint(id)) }

@@ -65,6 +65,15 @@ type Member struct {
 // GeneratedName returns the Name of a member that has not been given one with etcd's settings.
 func GeneratedName(id uint64) string { return fmt.Sprint("pontoon-", id) }
 
+// GivenName returns a member's name if it comes from etcd's settings, and otherwise "". In a message, a generated name
+// would be misleading: after member 3 has been replaced, pontoon-4 runs in the pod pontoon-3.
+func GivenName(id uint64, name string) string {
+	if name == GeneratedName(id) {
+		return ""
+	}
+	return name
+}
+
 // Op is the kind of a TableChange.
 type Op string
 

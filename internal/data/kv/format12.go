@@ -31,7 +31,7 @@ func (c *Command) ForFormat12() (*Command, error) {
 		return c, nil
 	}
 	if c.Op != OpGrant {
-		return nil, errors.New("a TTL above 366 days requires that all members are upgraded")
+		return nil, errors.New("a TTL above 366 days requires feature level 2")
 	}
 	shortened := *c
 	shortened.TTL = maxFormat12TTL

@@ -2,15 +2,18 @@ package quota
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pontoon/api"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 )
 
 // testCluster is a state with the Retention of its leader, and a fake clock.
@@ -253,6 +256,40 @@ func TestAutomaticCompaction(t *testing.T) {
 	check("just after a restart", second)
 	c.pass(maxCompactEvery)
 	check("in revision mode", third)
+}
+
+// After an outage, clients have time to resume their watches before the next automatic compaction.
+func TestCompactionWaitsAfterOutage(t *testing.T) {
+	const outage = 5 * time.Second
+	for name, hasLeader := range map[string]func(sinceStart time.Duration) bool{
+		"no leader": func(d time.Duration) bool { return d < time.Minute || d > time.Minute+outage },
+		"suspended": func(d time.Duration) bool {
+			if d == time.Minute {
+				time.Sleep(outage)
+			}
+			return true
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newTestCluster(64 << 20)
+			c.put()
+			c.restart()
+			c.leader.CompactAge = time.Second
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			start := time.Now()
+			end := start.Add(time.Minute + outage)
+			var next time.Time // the first compaction after the outage
+			c.leader.Run(ctx, &replica.Replica{State: c.state}, func() bool { return hasLeader(time.Since(start)) }, func(c *kv.Command) {
+				if c.Op == kv.OpCompact && next.IsZero() && !time.Now().Before(end) {
+					next = time.Now()
+				}
+			})
+			if next.Sub(end) < resumeTime {
+				t.Errorf("%s: the next compaction came %v after the outage, want at least %v", name, next.Sub(end), resumeTime)
+			}
+		})
+	}
 }
 
 // Recent changes get no extra room once a client has compacted them. A few remain for the watches of the HTTP API.

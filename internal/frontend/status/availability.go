@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -41,11 +42,31 @@ var errClaimed = &errs.Error{
 	Hint:   "use another member; this member's log explains what to do",
 }
 
-// Claimed makes this member unavailable for a while, because another cluster expects it as a member. It does not block.
-func (r *Reporter) Claimed() {
+// Claimed makes this member unavailable, because a member of another cluster expects it as a peer. It does not block.
+func (r *Reporter) Claimed(by uint64) {
 	select {
-	case r.claims <- struct{}{}:
+	case r.claims <- by:
 	default: // the monitor has yet to handle the previous claim
+	}
+}
+
+// claim is another cluster's claim to this member's peer URL. It lapses when the calls stop, because the address may
+// only have been reused. But the calls also stop when the operator removes this member from the other cluster, to
+// replace it. So in the process that has created this cluster, the claim lasts until a restart if the store has never
+// been written, or if two members have called, which is enough for a majority that can remove a third.
+type claim struct {
+	by      uint64 // the member that called first
+	left    int    // intervals until the claim lapses
+	forGood bool
+}
+
+func (r *Reporter) renewClaim(by uint64) {
+	c := &r.claim
+	c.by = cmp.Or(c.by, by)
+	c.left = claimIntervals
+	neverWritten := r.o.State.Revision.At() <= 1
+	if r.o.Created && (neverWritten || by != c.by) {
+		c.forGood = true
 	}
 }
 
@@ -72,9 +93,9 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 			m.checkEnded()
 		case <-intervals:
 			m.intervalEnded()
-			r.claimLeft = max(r.claimLeft-1, 0)
-		case <-r.claims:
-			r.claimLeft = claimIntervals
+			r.claim.left = max(r.claim.left-1, 0)
+		case by := <-r.claims:
+			r.renewClaim(by)
 		case <-ctx.Done():
 			return
 		}
@@ -166,7 +187,7 @@ func (r *Reporter) whyOutdated(timedOut bool) error {
 	switch {
 	case consistent == consistency.Diverged:
 		return errs.Diverged
-	case r.claimLeft > 0:
+	case r.claim.left > 0, r.claim.forGood:
 		return errClaimed
 	case timedOut && consistent == consistency.Suspect:
 		return errs.StateSuspect

@@ -58,6 +58,8 @@ type Options struct {
 	Quota *quota.Monitor
 	Disk  Disk
 
+	Created bool // this process has created the cluster, if it has only one member
+
 	Backups func() *api.BackupStatus // returns nil if backups are turned off; does not block
 }
 
@@ -90,14 +92,16 @@ type Reporter struct {
 	alerts    chan struct{} // capacity 1: another member has sent an immediate poll
 	fullPolls atomic.Int64  // consecutive polls in which this member was out of space but a majority was not
 
-	claims    chan struct{} // capacity 1: Claimed has been called
-	claimLeft int           // intervals until the latest claim expires; owned by MonitorAvailability
+	claims chan uint64 // capacity 1: the argument of Claimed
+	claim  claim       // owned by MonitorAvailability
+
+	voters atomic.Pointer[map[uint64]report] // the result of the latest poll, or nil before the first
 }
 
 // New returns the Reporter of a member that starts now.
 func New(o Options) *Reporter {
 	o.Health.Store(consensus.Health{BecameOutdated: make(chan struct{})})
-	return &Reporter{o: o, started: time.Now(), alerts: make(chan struct{}, 1), claims: make(chan struct{}, 1)}
+	return &Reporter{o: o, started: time.Now(), alerts: make(chan struct{}, 1), claims: make(chan uint64, 1)}
 }
 
 // updateHealth applies a change to Options.Health, and publishes the result if it differs.
@@ -238,6 +242,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Version:        r.o.Version,
 		Commit:         build.GetRevision(),
 		Level:          members.Level(),
+		Upgrade:        r.UpgradeAdvice(),
 		Flags:          r.o.Config.CommonFlags(),
 		EtcdURL:        cmp.Or(r.self.EtcdURLs...),
 		Backups:        r.o.Backups(),

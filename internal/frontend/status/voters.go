@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"pontoon/api"
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
@@ -67,6 +68,7 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 		votersChanged := len(known) != len(r.table().Voters())
 		if query == immediatePoll || pause == 0 || votersChanged {
 			known = r.pollVoters(ctx, Path+"?"+query, known)
+			r.voters.Store(new(known))
 			r.shareDataLimit(known)
 			r.shareShortage(known)
 			linksTask.Report(r.o.Log, r.checkLinks(known))
@@ -126,6 +128,7 @@ func (r *Reporter) answerPoll(query string, st api.Status) any {
 	return object{
 		"shortage": st.Shortage,
 		"peers":    peers,
+		"flags":    object{config.MaxLevelFlag: st.Flags[config.MaxLevelFlag]},
 		"sizes": object{
 			"max_data_bytes":     st.Sizes.MaxDataBytes,
 			"disk_limit_bytes":   st.Sizes.DiskLimitBytes,

@@ -24,8 +24,11 @@ func (r *Rules) advanceClock() {
 	if applied.CheckConsistent() != nil || !r.proposer.raftAccepts() || !r.isLeader() {
 		return
 	}
-	// The first advance of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
-	if r.Health.Load().LeasesPaused && r.own.clock.HasAdvanced(r.leadership.Term) {
+	// An outdated member refuses renewals, so its leases are paused, too. The first advance of a term is proposed anyway.
+	// Without it, every renewal needs a log entry.
+	health := r.Health.Load()
+	paused := health.LeasesPaused || health.Outdated != nil
+	if paused && r.own.clock.HasAdvanced(r.leadership.Term) {
 		return
 	}
 	advance, due := r.own.clock.NextAdvance(&applied.Clock, r.leadership.Term, r.Now())

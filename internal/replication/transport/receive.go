@@ -176,11 +176,12 @@ func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (stat
 		hint = "that cluster's members expect this member at its URL: if this member has lost its data and has " +
 			"created a second cluster, stop it, move its data directory away, and start it with " +
 			"PONTOON_REPLACE=true while the others are running; if its address was only reused, keep its data, and " +
-			"remove the member with this URL from that cluster, or stop that cluster, or give this member another peer port"
+			"remove the member with this URL from that cluster, or stop that cluster, or give this member another peer port; " +
+			"then restart this member"
 	}
 	isFromMember := cluster != 0 && id != 0
 	if isFromMember && table.NeverHadPeer() && t.Claimed != nil {
-		t.Claimed()
+		t.Claimed(uint64(id))
 	}
 	t.Log.Error("rejected a peer of another cluster; "+hint,
 		zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),

@@ -362,7 +362,7 @@ func TestClaims(t *testing.T) {
 		{"after a swap or a recovery", membership.Table{Members: alone, Continues: []uint64{5}}, "9", "2", false},
 	} {
 		claimed := false
-		e := newEndWith(t, 1, Config{Log: zap.NewNop(), Claimed: func() { claimed = true }})
+		e := newEndWith(t, 1, Config{Log: zap.NewNop(), Claimed: func(uint64) { claimed = true }})
 		e.node.table.Store(&x.table)
 		req := httptest.NewRequest(http.MethodPost, "/raft", nil)
 		req.Header.Set("X-Etcd-Cluster-ID", x.cluster)
