@@ -7,9 +7,12 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"time"
 
 	"pontoon/api"
 )
+
+const loginPath = "/v3/auth/authenticate"
 
 // Login returns the token of a user that was created through etcd's API, for Options.Token. The token
 // is valid until the password changes or, with --auth-token=jwt, until it expires. It is empty if the
@@ -24,7 +27,7 @@ func (c *Client) Login(ctx context.Context, user, password string) (token string
 	var response struct{ Token string }
 	err = c.send(ctx, &request{
 		method:       http.MethodPost,
-		path:         "/v3/auth/authenticate",
+		path:         loginPath,
 		body:         body,
 		repeatable:   true,
 		readResponse: decode(&response),
@@ -53,4 +56,30 @@ func (c *Client) Login(ctx context.Context, user, password string) (token string
 	e.Title = "Login failed"
 	e.Outcome = api.OutcomeNotApplied
 	return "", err
+}
+
+// attemptWithLogin is like attempt. If the member rejects the token, for example because it has expired, the client
+// logs in as Options.User and tries once more. A stream cannot be sent twice, so it relies on an earlier request.
+func (c *Client) attemptWithLogin(ctx context.Context, r *request, deadline time.Time) error {
+	err := c.attempt(ctx, r, deadline)
+	if err == nil || c.options.User == "" || r.path == loginPath || r.stream != nil || r.final {
+		return err
+	}
+	rejection, is := errors.AsType[*Error](err)
+	if !is || rejection.Code != api.CodeUnauthenticated || rejection.Applied != nil {
+		return err
+	}
+
+	token, err := c.Login(ctx, c.options.User, c.options.Password)
+	if failure, is := errors.AsType[*Error](err); is {
+		failure.Outcome = rejection.Outcome // the caller needs the outcome of its own request
+		return failure
+	}
+	if err != nil {
+		return err
+	}
+	renewed := *c.credentials.Load()
+	renewed.token = token
+	c.credentials.Store(&renewed)
+	return c.attempt(ctx, r, deadline)
 }

@@ -141,7 +141,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	for attempts := 1; ; attempts++ {
 		r.endpoint = c.current.Load()
 		r.sentAt = time.Now()
-		err := c.attempt(ctx, r, deadline)
+		err := c.attemptWithLogin(ctx, r, deadline)
 		if err == nil {
 			return nil
 		}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/shell"
 )
@@ -109,7 +108,8 @@ func (c *call) handleRetry(err error) {
 	c.retryNotice.Do(func() { c.warn("%s", warning) })
 }
 
-// logIn replaces c.Client with one that has the token of --user, if that flag is set.
+// logIn replaces c.Client with one that has the token of --user, if that flag is set. The new client logs in again
+// whenever it needs to.
 func (c *call) logIn(ctx context.Context) error {
 	credentials := c.Flag("user").Value.String()
 	if credentials == "" {
@@ -121,6 +121,8 @@ func (c *call) logIn(ctx context.Context) error {
 		return err
 	}
 	c.options.Token = token
+	c.options.User = user
+	c.options.Password = password
 	c.Client, err = client.New(*c.options)
 	return err
 }
@@ -133,17 +135,15 @@ func (c *call) outlastsOutages() bool {
 	return c.Name() == "register" || c.Name() == "watch"
 }
 
-// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and if it needs a new login, because
-// authentication has been enabled or the previous login has expired. It returns nil if ctx ends in the meantime.
+// keepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in the
+// meantime.
 func (c *call) keepTrying(ctx context.Context, work func() error) error {
 	for {
 		err := c.logIn(ctx)
-		hasValidPassword := err == nil && c.Flag("user").Value.String() != ""
 		if err == nil {
 			err = work()
 		}
-		mustLogIn := hasValidPassword && errors.Is(err, api.CodeUnauthenticated)
-		if !client.IsTemporary(err) && !mustLogIn {
+		if !client.IsTemporary(err) {
 			return err
 		}
 		select {
@@ -151,9 +151,7 @@ func (c *call) keepTrying(ctx context.Context, work func() error) error {
 			return nil
 		case <-time.After(time.Second):
 		}
-		if !mustLogIn {
-			c.options.OnRetry(err)
-		}
+		c.options.OnRetry(err)
 	}
 }
 

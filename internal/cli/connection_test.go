@@ -119,7 +119,7 @@ func TestWatchLogsInAgain(t *testing.T) {
 		switch {
 		case r.URL.Path != "/v3/auth/authenticate":
 			http.Error(w, `{"status":401,"code":"unauthenticated"}`, http.StatusUnauthorized)
-		case logins.Add(1) <= 2:
+		case logins.Add(1) == 1:
 			fmt.Fprint(w, `{"token":"expires"}`)
 		default:
 			http.Error(w, "authentication failed", http.StatusBadRequest)
@@ -128,7 +128,7 @@ func TestWatchLogsInAgain(t *testing.T) {
 	defer member.Close()
 
 	code, _, stderr := runCommand(t, "watch", "--user", "name:password", "--endpoints", member.URL)
-	if code != 1 || logins.Load() != 3 || !strings.Contains(stderr, "wrong user name or password") {
-		t.Errorf("exit code %d after %d logins, want 1 after the third has failed:\n%s", code, logins.Load(), stderr)
+	if code != 1 || logins.Load() != 2 || !strings.Contains(stderr, "wrong user name or password") {
+		t.Errorf("exit code %d after %d logins, want 1 after the second has failed:\n%s", code, logins.Load(), stderr)
 	}
 }
