@@ -36,7 +36,10 @@ type Planner struct {
 	Leases bool
 	// CountsOnly omits the keys and values, for a plan that is applied and not shown.
 	CountsOnly bool
+	// Start is the first key that the plan lists, so that a client can read a long plan in parts. All keys are counted.
+	Start string
 
+	tried  map[*api.PlanKeys]int // keys for Plan.Values, including those that did not fit
 	listed map[*api.PlanKeys]int // bytes
 	shown  map[*api.PlanKeys]int // bytes in Plan.Values
 }
@@ -62,7 +65,7 @@ func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
 	group := p.groupFor(old, now)
 	group.Count++
 	changes = group != &p.Plan.Leased && group != &p.Plan.Keep
-	if p.CountsOnly {
+	if p.CountsOnly || old.Key < p.Start {
 		return changes
 	}
 	p.list(group, old.Key, cmp.Or(old.ModRevision, now.ModRevision))
@@ -74,15 +77,17 @@ func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
 
 // showValues adds the values of a group's latest key to the plan, if the key is text and there is space.
 func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *record.Entry) {
+	if p.tried == nil {
+		p.tried = map[*api.PlanKeys]int{}
+		p.shown = map[*api.PlanKeys]int{}
+	}
+	p.tried[group]++
 	size := len(old.Key) + len(old.Value) + len(now.Value)
-	if group.Count > maxValueKeys || p.shown[group]+size > maxValuesBytes {
+	if p.tried[group] > maxValueKeys || p.shown[group]+size > maxValuesBytes {
 		return
 	}
 	if !utf8.ValidString(old.Key) {
 		return
-	}
-	if p.shown == nil {
-		p.shown = map[*api.PlanKeys]int{}
 	}
 	p.shown[group] += size
 

@@ -16,6 +16,8 @@ type Undo struct {
 	Base *kv.View // the store that the versions are compared with
 	// Together applies a transaction at one revision, instead of one for each key. See Log.BelongsTogether.
 	Together bool
+	// IfUnchanged requires the keys to be as they were at the base, even with Overwrite.
+	IfUnchanged bool
 
 	// MaxBytes limits the size of a transaction, and MaxMemory what it needs in memory. A single key always fits.
 	MaxBytes, MaxMemory int64
@@ -88,7 +90,7 @@ func (u *Undo) add(old *Version) error {
 
 // condition returns the comparison that must hold to change a key that had modRevision at the base.
 func (u *Undo) condition(key string, modRevision int64) kv.Compare {
-	if u.Overwrite {
+	if u.Overwrite && !u.IfUnchanged {
 		return kv.Compare{Key: key, Target: kv.TargetLease, Op: kv.Equal, Number: 0}
 	}
 	return kv.Compare{Key: key, Target: kv.TargetModRevision, Op: kv.Equal, Number: modRevision}

@@ -63,6 +63,7 @@ const (
 	optDryRun
 	optLeased
 	optBase
+	optIfUnchanged
 	optIfRevision
 	optSkipFolders
 	optGuard
@@ -91,6 +92,7 @@ type callOptions struct {
 	lease     int64
 	span      record.Span // from prefix=, or from start= and end=; all keys if none is given
 	prefix    string
+	start     string
 	limit     int
 	after     string // a cursor, still encoded
 	delimiter string
@@ -330,6 +332,7 @@ var queryOptions = map[string]queryOption{
 		return v != "" && len(v) <= c.api.limits.MaxKeyBytes
 	}},
 	"start": {optStart, wantKey, func(c *Call, v string) bool {
+		c.opt.start = v
 		c.opt.span.Start = v
 		return len(v) <= c.api.limits.MaxKeyBytes
 	}},
@@ -370,6 +373,7 @@ var queryOptions = map[string]queryOption{
 	"leased":    flagOption(optLeased),
 	"base":      revisionOption(optBase, 1, func(c *Call) *int64 { return &c.opt.base }),
 
+	"if_unchanged": flagOption(optIfUnchanged),
 	"if_revision":  revisionOption(optIfRevision, 1, func(c *Call) *int64 { return &c.opt.ifRevision }),
 	"skip_folders": flagOption(optSkipFolders),
 	"guard": {optGuard, "the guard in the response to a dry run", func(c *Call, v string) (ok bool) {

@@ -103,6 +103,8 @@ func (c *Call) newUndo() (*undoCall, error) {
 	}
 	u.Overwrite = c.opt.isOn(optOverwrite)
 	u.Delete = c.opt.isOn(optDelete)
+	u.IfUnchanged = c.opt.isOn(optIfUnchanged)
+	u.Start = c.opt.start
 	u.MaxBytes = c.api.limits.MaxTxnBytes
 	u.MaxMemory = c.api.limits.Memory.Requests.Limit / 4 // so that other requests keep working
 	u.Stop = c.checkProgress
@@ -123,6 +125,8 @@ func (c *Call) checkUndoOptions(keys planning.Selection) error {
 		return badRequest("a range of revisions includes the changes of all clients, so select keys, prefixes or patterns")
 	case o.has(optBase) && o.base < max(c.read.Revision, o.change.Last):
 		return badRequest("query option base must not be lower than revision or change")
+	case o.isOn(optIfUnchanged) && !o.has(optBase):
+		return badRequest("query option if_unchanged requires base")
 	case o.has(optEvents) && !o.has(optChange):
 		return badRequest("query option events requires change")
 	case o.isOn(optRestore) && o.has(optIdempotency):
