@@ -4,11 +4,13 @@
 package textfile
 
 import (
+	"bufio"
+	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"unicode/utf16"
 	"unicode/utf8"
 
@@ -16,32 +18,45 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// ErrInvalidUTF16 is the error for text that cannot be converted without changing it.
-var ErrInvalidUTF16 = errors.New("the text is not valid UTF-16, because it contains half of a character; " +
-	"correct the file, and save it as UTF-8")
+// EncodingError is the error for text whose encoding is not accepted.
+type EncodingError string
 
-// decoder stops at invalid UTF-16, which x/text would silently replace with U+FFFD. It converts a single text.
-type decoder struct {
-	transform.Transformer
-	mark string // the first two bytes
-}
+func (e EncodingError) Error() string { return string(e) }
 
-// newDecoder does not use unicode.UTF8BOM, which would silently replace invalid bytes.
-func newDecoder() *decoder { return &decoder{Transformer: unicode.BOMOverride(transform.Nop)} }
+const (
+	// ErrInvalidUTF16 is the error for text that cannot be converted without changing it.
+	ErrInvalidUTF16 EncodingError = "the text is not valid UTF-16, because it contains half of a character; " +
+		"correct the file, and save it as UTF-8"
+	errNoMark EncodingError = "the text is in UTF-16 without a byte order mark; save it as UTF-8"
+	errBackup EncodingError = "the file is in UTF-16, as PowerShell writes redirected output; " +
+		"that can also change values, so write the backup with pontoon backup FILE"
+)
+
+const utf8Mark = "\ufeff"
 
 var byteOrders = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
 
-func (d *decoder) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err error) {
-	if d.mark == "" && len(src) >= 2 {
-		d.mark = string(src[:2])
-	}
-	order, isUTF16 := byteOrders[d.mark]
-	if !isUTF16 {
-		return d.Transformer.Transform(dst, src, atEOF)
-	}
+// unmarkedUTF16 matches two ASCII characters in either byte order.
+var unmarkedUTF16 = regexp.MustCompile(`^(([\t-~]\x00){2}|(\x00[\t-~]){2})`)
 
+// decoder converts one text from UTF-16. It stops at invalid UTF-16, which x/text would silently replace with U+FFFD.
+type decoder struct {
+	transform.Transformer
+	order binary.ByteOrder
+}
+
+// decoderFor returns the decoder for a text, or nil if it does not start with the byte order mark of UTF-16.
+func decoderFor(start []byte) *decoder {
+	order, isUTF16 := byteOrders[string(start[:min(len(start), 2)])]
+	if !isUTF16 {
+		return nil
+	}
+	return &decoder{Transformer: unicode.BOMOverride(transform.Nop), order: order}
+}
+
+func (d *decoder) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err error) {
 	const longestChar = 4
-	valid := validBytes(src, order)
+	valid := validBytes(src, d.order)
 	nDst, nSrc, err = d.Transformer.Transform(dst, src[:valid], true)
 	switch {
 	case err != nil || valid == len(src):
@@ -68,11 +83,74 @@ func validBytes(text []byte, order binary.ByteOrder) (n int) {
 }
 
 // NewReader returns a reader for the text in r. It passes on the errors of r unchanged.
-func NewReader(r io.Reader) io.Reader { return transform.NewReader(r, newDecoder()) }
+func NewReader(r io.Reader) io.Reader { return &reader{saved: r} }
 
-// Decode returns a copy of the text in data. For UTF-16, the copy can be up to 1.5 times as long as data.
+// NewBackupReader is like NewReader, but refuses UTF-16. A user can check the values in an import, but trusts a backup
+// to be exact.
+func NewBackupReader(r io.Reader) io.Reader { return &reader{saved: r, isBackup: true} }
+
+// reader recognizes the encoding in its first Read. For UTF-8, later calls go straight to the saved file.
+type reader struct {
+	saved    io.Reader
+	isBackup bool
+
+	text io.Reader
+	err  error // of open
+}
+
+func (r *reader) Read(p []byte) (int, error) {
+	if r.text == nil && r.err == nil {
+		r.text, r.err = r.open()
+	}
+	if r.err != nil {
+		return 0, r.err
+	}
+	return r.text.Read(p)
+}
+
+func (r *reader) open() (io.Reader, error) {
+	const startBytes = 4
+	saved := bufio.NewReaderSize(r.saved, startBytes) // larger reads bypass the buffer
+	start, err := saved.Peek(startBytes)
+	if err != nil && err != io.EOF { // not errors.Is: the error for a lost connection may wrap io.EOF
+		return nil, err
+	}
+
+	d := decoderFor(start)
+	lacksMark := unmarkedUTF16.Match(start)
+	switch {
+	case r.isBackup && (d != nil || lacksMark):
+		return nil, errBackup
+	case lacksMark:
+		return nil, errNoMark
+	case d != nil:
+		return transform.NewReader(saved, d), nil
+	case bytes.HasPrefix(start, []byte(utf8Mark)):
+		_, err := saved.Discard(len(utf8Mark))
+		return saved, err
+	}
+	return saved, nil
+}
+
+// Peek returns the text in a full buffer of r without consuming it, so that the caller can recognize a format. It is
+// shorter if r ends, or contains invalid UTF-16.
+func Peek(r *bufio.Reader) (string, error) {
+	start, err := r.Peek(r.Size())
+	if err != nil && err != io.EOF {
+		return "", err
+	}
+	text, _ := Decode(start) // the buffer may end within a character; a reader reports the other errors
+	return string(text), nil
+}
+
+// Decode returns a copy of the text in data, up to any error. For UTF-16, the copy can be up to 1.5 times as long as
+// data.
 func Decode(data []byte) ([]byte, error) {
-	text, _, err := transform.Bytes(newDecoder(), data)
+	d := decoderFor(data)
+	if d == nil {
+		return bytes.Clone(bytes.TrimPrefix(data, []byte(utf8Mark))), nil
+	}
+	text, _, err := transform.Bytes(d, data)
 	return text, err
 }
 

@@ -57,3 +57,36 @@ func TestInvalidUTF16(t *testing.T) {
 		}
 	}
 }
+
+func TestRefusedUTF16(t *testing.T) {
+	for _, tt := range []struct {
+		saved        string
+		text, backup error
+	}{
+		{"\ufeff{}", nil, nil},
+		{"\x00\x00\x00\x00", nil, nil},
+		{"\xff\xfe{\x00}\x00", nil, errBackup},
+		{"\xfe\xff\x00{\x00}", nil, errBackup},
+		{"{\x00}\x00", errNoMark, errBackup},
+		{"\x00{\x00}", errNoMark, errBackup},
+	} {
+		if _, err := io.ReadAll(NewReader(strings.NewReader(tt.saved))); err != tt.text {
+			t.Errorf("%q: NewReader returned %v, want %v", tt.saved, err, tt.text)
+		}
+		if _, err := io.ReadAll(NewBackupReader(strings.NewReader(tt.saved))); err != tt.backup {
+			t.Errorf("%q: NewBackupReader returned %v, want %v", tt.saved, err, tt.backup)
+		}
+	}
+}
+
+func TestUTF8IsReadInLargePieces(t *testing.T) {
+	const size = 1 << 20
+	r := NewReader(strings.NewReader("\ufeff" + strings.Repeat("a", 2*size)))
+	buffer := make([]byte, size)
+	if _, err := r.Read(buffer); err != nil {
+		t.Fatal(err)
+	}
+	if n, err := r.Read(buffer); n != size || err != nil {
+		t.Errorf("the second Read returned %d, %v; want %d", n, err, size)
+	}
+}

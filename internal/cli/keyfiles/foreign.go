@@ -113,22 +113,8 @@ type jsonStream struct {
 }
 
 func newJSONStream(text io.Reader, program string) *jsonStream {
-	limit := &io.LimitedReader{R: fullReader{text}, N: maxEntryBytes}
+	limit := &io.LimitedReader{R: text, N: maxEntryBytes}
 	return &jsonStream{decoder: jsontext.NewDecoder(limit), limit: limit, program: program}
-}
-
-// fullReader fills the buffer of each Read, unless there is an error. Before each Read, the decoder copies its incomplete
-// value to the start of its buffer. With short reads, that takes quadratic time if the copy is not optimized away, as
-// under the race detector.
-type fullReader struct{ io.Reader }
-
-func (r fullReader) Read(p []byte) (total int, err error) {
-	for total < len(p) && err == nil {
-		var n int
-		n, err = r.Reader.Read(p[total:])
-		total += n
-	}
-	return total, err
 }
 
 // elements reads an array or an object. read must consume one element, or one name and its value.

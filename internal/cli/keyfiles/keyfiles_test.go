@@ -74,6 +74,20 @@ func TestFormats(t *testing.T) {
 	}
 }
 
+// The values of Consul and etcd are in base64, so a shell cannot have changed them.
+func TestUTF16(t *testing.T) {
+	for text, want := range map[string]string{
+		`[{"key":"p/a","value":"MQ=="}]`:                                           "p/a=1",
+		`{"kvs":[{"key":"cC9h","value":"MQ=="}]}`:                                  "p/a=1",
+		`{"key":"p/a","value":"1"}` + "\n" + `{"end":true,"items":1,"revision":3}`: "is in UTF-16",
+	} {
+		saved := "\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00"
+		if got := keysOf(FromFile(strings.NewReader(saved))); !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", text, got, want)
+		}
+	}
+}
+
 type endless struct{}
 
 func (endless) Read(p []byte) (int, error) {

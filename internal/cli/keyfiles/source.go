@@ -54,19 +54,19 @@ var (
 
 // FromFile returns the keys in a file of any supported format.
 func FromFile(file io.Reader) (Source, error) {
-	text := bufio.NewReader(textfile.NewReader(file))
-	start, err := text.Peek(1024)
+	saved := bufio.NewReader(file)
+	start, err := textfile.Peek(saved)
 	switch {
-	case err != nil && err != io.EOF:
+	case err != nil:
 		return Source{}, err
-	case strings.TrimSpace(string(start)) == "":
+	case strings.TrimSpace(start) == "":
 		return Source{}, errors.New("the file is empty")
-	case consulStart.Match(start):
-		return fromConsul(text), nil
-	case etcdStart.Match(start):
-		return fromEtcd(text), nil
-	case exportStart.Match(start):
-		return FromExport(text), nil
+	case consulStart.MatchString(start):
+		return fromConsul(textfile.NewReader(saved)), nil
+	case etcdStart.MatchString(start):
+		return fromEtcd(textfile.NewReader(saved)), nil
+	case exportStart.MatchString(start):
+		return FromExport(saved), nil
 	}
 	return Source{}, errUnknownFormat
 }
