@@ -42,12 +42,14 @@ func (f *folderFlag) get() (string, error) {
 // matchFlags are the flags of the commands that compare a source with the keys.
 type matchFlags struct {
 	prefix  *folderFlag
+	from    string
 	options client.ApplyOptions
 	backup  sourceFlags
 }
 
 func addMatchFlags(c *cobra.Command) *matchFlags {
 	f := &matchFlags{prefix: addFolderFlag(c, "the keys that start with `P`, which must end in a slash")}
+	c.Flags().StringVar(&f.from, "from-prefix", "", "in a file, take the keys that start with `OLD`, and replace OLD with P")
 	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
 	c.Flags().StringVar(&f.backup.identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
 	c.Flags().BoolVar(&f.options.AllowAnonymous, "allow-anonymous", false,
@@ -55,10 +57,11 @@ func addMatchFlags(c *cobra.Command) *matchFlags {
 	return f
 }
 
-const sourceHelp = `SOURCE is a directory or a file; - is standard input. In a directory, each file is the value of the key
-that consists of P and the file's path; .git is skipped, and symbolic links are refused. A file is an export or a
-backup of Pontoon, or the output of consul kv export, Consul's ?recurse or etcdctl get -w json. In a file, P selects
-the keys, and keys with a lease are left out.`
+const sourceHelp = `SOURCE is a directory, a file or a pipe; - is standard input. In a directory, each file is the value of the
+key that consists of P and the file's path. Files that Git ignores are left out, unless SOURCE itself is ignored.
+Symbolic links inside SOURCE are refused. A file is an export or a backup of Pontoon, or the output of consul kv
+export, Consul's ?recurse or etcdctl get -w json. In a file, P or --from-prefix selects the keys, and locks and keys
+with a lease are left out.`
 
 // match is a source that is compared with the keys under a prefix.
 type match struct {
@@ -66,6 +69,8 @@ type match struct {
 	prefix  string
 	options client.ApplyOptions
 	source  keyfiles.Source
+
+	canRestore bool // pontoon restore would read the same keys from the source
 }
 
 // withMatch opens the source in the command's argument, and calls run.
@@ -74,17 +79,29 @@ func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
 	if err != nil {
 		return err
 	}
+	renames := c.Flag("from-prefix").Changed
+	if renames && !strings.HasSuffix(f.from, "/") {
+		return &exitError{2, "--from-prefix must end in a slash, as in --from-prefix staging/"}
+	}
+
 	m := &match{call: c, prefix: prefix, options: f.options}
 	file, err := m.open(c.args[0], &f.backup)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if file != nil {
+	case file == nil && renames:
+		return &exitError{2, "--from-prefix selects keys in a file; for a part of a directory, name that subdirectory"}
+	case file != nil:
 		defer file.Close()
 		m.source, err = keyfiles.FromFile(file)
+		if err != nil {
+			return m.sourceError(err)
+		}
+		m.canRestore = !renames
 	}
-	if err != nil {
-		return m.sourceError(err)
+	m.source.Notes = &keyfiles.Notes{}
+	if renames {
+		m.source = m.source.Renamed(f.from, prefix)
 	}
 	m.options.SkipFolders = m.source.HasFolders
 	return run(m)
@@ -98,16 +115,10 @@ func (m *match) open(name string, from *sourceFlags) (io.ReadCloser, error) {
 	case isSavedPlan(name):
 		return nil, &exitError{2, "this file has only the keys of one undo; finish the undo with pontoon restore"}
 	case name != "-" && !backup.InBucket(name):
-		name = filepath.Clean(name) // as CheckPath does
-		if err := keyfiles.CheckPath(name); err != nil {
-			return nil, err
-		}
 		if info, err := os.Stat(name); err == nil && info.IsDir() {
-			m.source = keyfiles.FromDirectory(name, m.prefix)
+			target := keyfiles.Target{Prefix: m.prefix, Delete: m.options.Delete, List: m.storedKeys}
+			m.source = keyfiles.FromDirectory(m.Context(), filepath.Clean(name), target)
 			return nil, nil
-		}
-		if name == "-" { // it was ./-
-			return os.Open(name)
 		}
 	}
 	if from.identity == "" && !backup.InBucket(name) && !backup.IsScheduled(name) {
@@ -126,6 +137,18 @@ func (m *match) open(name string, from *sourceFlags) (io.ReadCloser, error) {
 		io.Reader
 		io.Closer
 	}{content, s}, nil
+}
+
+func (m *match) storedKeys() ([]api.Entry, error) {
+	list, err := m.List(m.Context(), client.Range{Prefix: m.prefix}, &client.ListOptions{KeysOnly: true})
+	return list.Items, err
+}
+
+// printNotes says what a source has left out. It must have been read to its end.
+func printNotes(c *cobra.Command, n *keyfiles.Notes) {
+	for _, line := range n.Lines() {
+		c.PrintErrln(line)
+	}
 }
 
 func (m *match) sourceError(err error) error {
@@ -149,7 +172,11 @@ func (m *match) send(o client.ApplyOptions, sent io.Writer) (api.Applied, error)
 		if sourceErr != nil { // the export lacks its last line, so it has certainly not been applied
 			return done, m.sourceError(sourceErr)
 		}
+		printNotes(m.Command, m.source.Notes)
 	default: // the member has not needed the rest
+	}
+	if e, is := errors.AsType[*client.Error](err); is && !m.canRestore {
+		e.Hint, _, _ = strings.Cut(e.Hint, ", or load ") // a member cannot know what kind of source it has received
 	}
 	return done, err
 }

@@ -10,91 +10,106 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
+	"regexp"
+	"slices"
 
 	"pontoon/api"
+	"pontoon/internal/base/shell"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/undo"
 )
 
-const gitDir = ".git"
+const (
+	gitDir     = ".git"
+	gitKeep    = ".gitkeep" // by convention, it only makes Git keep an empty directory
+	volumeData = "..data"   // in a volume of Kubernetes, the link to the current files
+)
 
-// errLink is the error for a symbolic link. In a pull request, one could make the preview print the pipeline's
-// credentials.
-var errLink = errors.New("is a symbolic link, which could lead to any file on this machine; use the file or directory itself")
+var lfsPointer = regexp.MustCompile(`^version https://git-lfs\.github\.com/spec/v1\r?\n(ext-.*\n)*oid sha256:`)
 
-// CheckPath returns an error if a source is a symbolic link, or is reached through one below the working directory.
-// Other links are part of the machine's setup, like /dev/stdin, or /tmp on macOS.
-func CheckPath(name string) error {
-	workDir, err := os.Getwd()
-	if err != nil {
-		return err
-	}
-	name = filepath.Clean(name)
-	if inside, err := filepath.Rel(workDir, name); err == nil && filepath.IsLocal(inside) {
-		name = inside
-	}
-	if strings.HasPrefix(name, "/dev/") {
-		return nil
-	}
-	for ; name != "." && filepath.Base(name) != ".."; name = filepath.Dir(name) {
-		info, err := os.Lstat(name)
-		if err != nil {
-			return err
-		}
-		if info.Mode()&fs.ModeSymlink != 0 {
-			return fmt.Errorf("%q %w", name, errLink)
-		}
-		if filepath.IsAbs(name) {
-			break
-		}
-	}
-	return nil
+// Target describes the keys that a directory is compared with.
+type Target struct {
+	Prefix string
+	Delete bool                        // the keys that have no file are deleted
+	List   func() ([]api.Entry, error) // returns the keys under Prefix; it is called only if files may be missing
 }
 
-// FromDirectory returns a key for each file below dir, except in .git. Its name is prefix and the file's path.
-func FromDirectory(dir, prefix string) Source {
-	return Source{HasFolders: true, each: func(visit visitor) (int64, error) {
+// FromDirectory returns a key for each file below dir, except for .git and the files that Git ignores. Its name is the
+// prefix and the file's path. The source fails at its end if keys of the target depend on a file that it lacks.
+func FromDirectory(ctx context.Context, dir string, target Target) Source {
+	return Source{HasFolders: true, each: func(visit visitor, note noter) (int64, error) {
+		if err := checkLinks(ctx, dir); err != nil {
+			return 0, err
+		}
 		root, err := os.OpenRoot(dir)
 		if err != nil {
 			return 0, err
 		}
 		defer root.Close()
-		r := directoryReader{prefix: prefix, visit: visit}
-		if err := r.readFolder(root, ""); err != nil || r.files > 0 {
+
+		r := directoryReader{ctx: ctx, dir: dir, Target: target, visit: visit, note: note}
+		r.ignored = map[string]bool{}
+		r.empty = map[string]bool{}
+		if err := r.readFolder(root, "", false); err != nil {
 			return 0, err
 		}
-		return 0, errors.New("the directory has no files")
+		return 0, r.checkComplete()
 	}}
 }
 
+// directoryReader reads a source. Its names are relative to the source, and those of folders end in a slash.
 type directoryReader struct {
-	prefix string
-	visit  visitor
-	value  bytes.Buffer
-	files  int
+	Target
+	ctx   context.Context
+	dir   string
+	visit visitor
+	note  noter
+
+	value   bytes.Buffer
+	files   int             // other than .gitkeep
+	ignored map[string]bool // files, and repositories that are ignored as a whole
+	empty   map[string]bool // folders; only with Delete
 }
 
-// readFolder visits a directory, whose path is empty or ends in a slash. fs.WalkDir would reject names that are not
-// UTF-8.
-func (r *directoryReader) readFolder(dir *os.Root, folder string) error {
-	entries, err := list(dir, -1)
+// readFolder visits a directory. fs.WalkDir would reject names that are not UTF-8.
+func (r *directoryReader) readFolder(dir *os.Root, folder string, inWorkTree bool) error {
+	all, err := list(dir, -1)
 	if err != nil {
 		return pathError(folder, err)
 	}
-	if err := r.visit(&api.Entry{Key: r.prefix + folder}); err != nil {
+	entries := slices.DeleteFunc(all, func(e fs.DirEntry) bool { return e.Name() == gitDir })
+	if len(entries) == 0 && r.Delete {
+		r.empty[folder] = true
+	}
+
+	// Git does not look into submodules and nested repositories, so each is asked separately.
+	if isTop := len(entries) < len(all); isTop || folder == "" {
+		var names []string
+		names, inWorkTree, err = ignoredFiles(r.ctx, filepath.Join(r.dir, folder), isTop)
+		if err != nil {
+			return err
+		}
+		for _, name := range names {
+			r.ignored[folder+name] = true
+		}
+	}
+
+	if err := r.visit(&api.Entry{Key: r.Prefix + folder}); err != nil {
 		return err
 	}
 	for _, e := range entries {
 		name := folder + e.Name()
 		switch {
-		case e.Name() == gitDir:
+		case r.ignored[name], e.IsDir() && r.ignored[name+"/"]:
+			r.note(ignoredByGit, r.Prefix+name)
 		case e.Type().IsRegular():
 			err = r.readFile(dir, name)
 		case e.IsDir():
-			err = r.readSubfolder(dir, name)
+			err = r.readSubfolder(dir, name, inWorkTree)
 		case e.Type()&fs.ModeSymlink != 0:
-			err = fmt.Errorf("%q %w", name, errLink)
+			err = r.linkError(name)
+		case inWorkTree: // Git neither commits nor lists pipes and sockets
+			r.ignored[name] = true
+			r.note(ignoredByGit, r.Prefix+name)
 		default:
 			err = fmt.Errorf("%q is not a regular file", name)
 		}
@@ -105,13 +120,70 @@ func (r *directoryReader) readFolder(dir *os.Root, folder string) error {
 	return nil
 }
 
-func (r *directoryReader) readSubfolder(parent *os.Root, name string) error {
+// linkError refuses a link inside the source. In a pull request, one could make the preview print the pipeline's
+// credentials.
+func (r *directoryReader) linkError(name string) error {
+	hint := "use the file or directory itself"
+	data := filepath.Join(r.dir, volumeData)
+	if _, err := os.Stat(data); err == nil {
+		hint = "for a ConfigMap or Secret volume, use " + shell.Quote(data)
+	}
+	return fmt.Errorf("%q is a symbolic link, which could lead to any file on this machine; %s", name, hint)
+}
+
+// checkComplete returns an error if the source has no files, or if a key would be lost or become outdated because its
+// file is ignored or has not been checked out.
+func (r *directoryReader) checkComplete() error {
+	const keepIgnored = "to deploy ignored files, add them with git add --force, or generate all files in a directory " +
+		"that is itself ignored"
+	switch {
+	case r.files == 0 && len(r.ignored) > 0:
+		return errors.New("the directory has no files, except for some that Git ignores\n" + keepIgnored)
+	case r.files == 0:
+		return errors.New("the directory has no files")
+	case len(r.ignored)+len(r.empty) == 0:
+		return nil
+	}
+
+	stored, err := r.List()
+	if err != nil {
+		return err
+	}
+	for _, e := range stored {
+		if e.Lease != 0 { // a deploy neither creates nor deletes these
+			continue
+		}
+		name := e.Key[len(r.Prefix):]
+		if r.ignored[name] || folderAmong(r.ignored, name) != "" {
+			return fmt.Errorf("the file %q is ignored by Git, but the key %q exists\n%s; if the key was published by mistake, "+
+				"delete it with pontoon del", name, e.Key, keepIgnored)
+		}
+		if folder := folderAmong(r.empty, name); folder != "" {
+			return fmt.Errorf("the directory %q is empty, so --delete would remove keys such as %q\n"+
+				"if it is a submodule, run git submodule update --init --recursive; to delete its keys, remove the directory",
+				folder, e.Key)
+		}
+	}
+	return nil
+}
+
+// folderAmong returns the folder of a set that contains name at any depth, or "".
+func folderAmong(folders map[string]bool, name string) string {
+	for end := range len(name) {
+		if end > 0 && name[end-1] == '/' && folders[name[:end]] {
+			return name[:end]
+		}
+	}
+	return ""
+}
+
+func (r *directoryReader) readSubfolder(parent *os.Root, name string, inWorkTree bool) error {
 	dir, err := parent.OpenRoot(path.Base(name))
 	if err != nil {
 		return pathError(name, err)
 	}
 	defer dir.Close()
-	return r.readFolder(dir, name+"/")
+	return r.readFolder(dir, name+"/", inWorkTree)
 }
 
 func (r *directoryReader) readFile(dir *os.Root, name string) error {
@@ -133,8 +205,13 @@ func (r *directoryReader) readFile(dir *os.Root, name string) error {
 	if _, err := r.value.ReadFrom(f); err != nil {
 		return pathError(name, err)
 	}
-	r.files++
-	return r.visit(&api.Entry{Key: r.prefix + name, Value: r.value.Bytes()})
+	if lfsPointer.Match(r.value.Bytes()) {
+		return fmt.Errorf("%q is a Git LFS pointer instead of the file's content; run git lfs pull", name)
+	}
+	if path.Base(name) != gitKeep {
+		r.files++
+	}
+	return r.visit(&api.Entry{Key: r.Prefix + name, Value: r.value.Bytes()})
 }
 
 // list returns up to n entries of a directory, like os.File.ReadDir.
@@ -157,108 +234,4 @@ func pathError(name string, err error) error {
 		err = e.Err
 	}
 	return fmt.Errorf("%q: %w", name, err)
-}
-
-// WriteDirectory writes the keys under a prefix as private files into dir, which must be new or empty. After an error,
-// or if ctx ends first, it removes what it has created.
-func (s Source) WriteDirectory(ctx context.Context, dir, prefix string) (end api.Trailer, err error) {
-	err = os.Mkdir(dir, 0o700)
-	if err != nil && !errors.Is(err, fs.ErrExist) {
-		return end, err
-	}
-	isNew := err == nil
-	end, err = s.fill(ctx, dir, prefix)
-	if err != nil && isNew {
-		err = errors.Join(err, os.Remove(dir))
-	}
-	return end, err
-}
-
-func (s Source) fill(ctx context.Context, dir, prefix string) (end api.Trailer, err error) {
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return end, err
-	}
-	defer root.Close()
-	entries, err := list(root, 1)
-	if err != nil {
-		return end, err
-	}
-	if len(entries) > 0 {
-		return end, fmt.Errorf("%s is not empty; export into a new or empty directory", dir)
-	}
-
-	w := directoryWriter{root: root, folders: map[string]bool{}}
-	end.Revision, err = s.under(prefix, func(e *api.Entry) error {
-		if err := w.write(strings.TrimPrefix(e.Key, prefix), e); err != nil {
-			return fmt.Errorf("the key %q cannot be a file: %w\nto export it anyway, omit the directory", e.Key, err)
-		}
-		end.Items++
-		return context.Cause(ctx)
-	})
-	if err != nil {
-		for _, name := range w.topLevel {
-			err = errors.Join(err, root.RemoveAll(name))
-		}
-	}
-	end.End = err == nil
-	return end, err
-}
-
-// directoryWriter creates each file and each directory exclusively. So the file system itself reports two keys whose
-// names it takes for equal.
-type directoryWriter struct {
-	root     *os.Root
-	folders  map[string]bool // created so far
-	topLevel []string        // the files and directories that were created directly in root
-}
-
-// write creates the file for an entry, and its directories. name is the key without the prefix.
-func (w *directoryWriter) write(name string, e *api.Entry) error {
-	for end, c := range []byte(name) {
-		if c == '/' && !w.folders[name[:end]] {
-			if err := w.create(name[:end], func(name string) error { return w.root.Mkdir(name, 0o700) }); err != nil {
-				return err
-			}
-			w.folders[name[:end]] = true
-		}
-	}
-	if undo.IsFolder(e.Key, e.Value) {
-		return nil
-	}
-
-	var f *os.File
-	err := w.create(name, func(name string) (err error) {
-		f, err = w.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(e.Value)
-	if err := errors.Join(err, f.Close()); err != nil {
-		return pathError(name, err)
-	}
-	return nil
-}
-
-// create checks the last part of a name, and calls do to create it.
-func (w *directoryWriter) create(name string, do func(name string) error) error {
-	part := name[strings.LastIndexByte(name, '/')+1:]
-	isPlain := part != "." && filepath.IsLocal(part) && filepath.Base(part) == part
-	if !isPlain || strings.EqualFold(part, gitDir) {
-		return fmt.Errorf("%q is not allowed as the name of a file or a directory", part)
-	}
-
-	err := do(name)
-	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("another key already uses the name %q, or one that the file system takes for equal", name)
-	}
-	if err != nil {
-		return pathError(name, err)
-	}
-	if part == name {
-		w.topLevel = append(w.topLevel, name)
-	}
-	return nil
 }

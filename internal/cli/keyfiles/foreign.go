@@ -1,28 +1,43 @@
 package keyfiles
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/undo"
 )
 
-// fromConsul returns the keys in the output of consul kv export, or of GET /v1/kv/?recurse. Their field names differ
-// only in case.
+// Consul's client marks the keys of locks and semaphores with these flags. They identify a lock even in the output of
+// consul kv export, which has no sessions.
+const (
+	consulLockFlags      = 0x2ddccbc058a50c18
+	consulSemaphoreFlags = 0xe0f69a2baa414de0
+)
+
+// consulPair is a key in the output of consul kv export, or of GET /v1/kv/?recurse. Their field names differ only in
+// case.
+type consulPair struct {
+	Key                  string
+	Value                json.RawMessage // null for an empty value
+	Flags                float64         // tools such as jq round large numbers
+	Session              string
+	Namespace, Partition string
+}
+
+// fromConsul returns the keys in a list of consulPair.
 func fromConsul(text io.Reader) Source {
-	return Source{HasFolders: true, each: func(visit visitor) (int64, error) {
+	return Source{HasFolders: true, each: func(visit visitor, note noter) (int64, error) {
 		in := newJSONStream(text, "consul kv export")
 		err := in.elements(func() error {
-			var pair struct {
-				Key     string
-				Value   json.RawMessage // null for an empty value
-				Session string
-			}
+			var pair consulPair
 			if err := in.decode(&pair); err != nil {
 				return err
 			}
@@ -30,8 +45,19 @@ func fromConsul(text io.Reader) Source {
 			if pair.Key == "" || json.Unmarshal(pair.Value, &e.Value) != nil {
 				return in.invalid(fmt.Errorf("the entry %s needs a key, and a value in base64", errs.Quote(pair.Key)))
 			}
-			if pair.Session != "" {
+			if pair.Session != "" || pair.Flags == consulLockFlags || pair.Flags == consulSemaphoreFlags {
+				note(leased, e.Key)
 				return nil
+			}
+
+			if undo.IsFolder(e.Key, e.Value) {
+				note(consulFolder, e.Key)
+			}
+			if pair.Flags != 0 {
+				note(consulFlags, e.Key)
+			}
+			if cmp.Or(pair.Namespace, "default") != "default" || cmp.Or(pair.Partition, "default") != "default" {
+				note(consulSection, e.Key)
 			}
 			return visit(&e)
 		})
@@ -42,10 +68,10 @@ func fromConsul(text io.Reader) Source {
 	}}
 }
 
-// fromEtcd returns the keys in the output of etcdctl get -w json.
+// fromEtcd returns the keys in the output of etcdctl get -w json, or in a response of etcd's JSON API.
 func fromEtcd(text io.Reader) Source {
-	return Source{each: func(visit visitor) (int64, error) {
-		r := etcdResponse{in: newJSONStream(text, "etcdctl get -w json"), visit: visit}
+	return Source{each: func(visit visitor, note noter) (int64, error) {
+		r := etcdResponse{in: newJSONStream(text, "etcdctl get -w json"), visit: visit, note: note}
 		if err := r.in.elements(r.readField); err != nil {
 			return 0, err
 		}
@@ -63,6 +89,7 @@ func fromEtcd(text io.Reader) Source {
 type etcdResponse struct {
 	in    *jsonStream
 	visit visitor
+	note  noter
 
 	more      bool
 	count     int64 // of the keys in the range, according to etcd
@@ -81,7 +108,12 @@ func (r *etcdResponse) readField() error {
 	case "more":
 		return r.in.decode(&r.more)
 	case "count":
-		return r.in.decode(&r.count)
+		var count json.Number // the JSON API puts numbers in quotes
+		err := r.in.decode(&count)
+		if err == nil {
+			r.count, err = count.Int64()
+		}
+		return err
 	}
 	return r.in.decode(new(json.RawMessage))
 }
@@ -89,7 +121,7 @@ func (r *etcdResponse) readField() error {
 func (r *etcdResponse) readKey() error {
 	var pair struct {
 		Key, Value []byte
-		Lease      json.RawMessage // a number, or a string with --hex
+		Lease      json.RawMessage // a number, or a string with --hex and in the JSON API
 	}
 	if err := r.in.decode(&pair); err != nil {
 		return err
@@ -99,7 +131,8 @@ func (r *etcdResponse) readKey() error {
 	}
 	r.items++
 	r.hasValues = r.hasValues || pair.Value != nil
-	if lease := string(pair.Lease); lease != "" && lease != "0" {
+	if lease := strings.Trim(string(pair.Lease), `"`); lease != "" && lease != "0" {
+		r.note(leased, string(pair.Key))
 		return nil
 	}
 	return r.visit(&api.Entry{Key: string(pair.Key), Value: pair.Value})

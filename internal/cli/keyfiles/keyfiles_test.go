@@ -1,7 +1,6 @@
 package keyfiles
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -41,8 +40,9 @@ func TestFormats(t *testing.T) {
 	for text, want := range map[string]string{
 		consul: "^p/a=1$",
 		etcd:   "^p/a=1 p/b=$",
-		export + `{"end":true,"items":2,"revision":3}`:                                          "^p/a=1$",
-		`[{"Key":"p/a","Value":null,"LockIndex":0},{"Key":"p/b","Value":"MQ==","Session":"9"}]`: "^p/a=$",
+		export + `{"end":true,"items":2,"revision":3}`:                                              "^p/a=1$",
+		`[{"Key":"p/a","Value":null,"LockIndex":0},{"Key":"p/b","Value":"MQ==","Session":"9"}]`:     "^p/a=$",
+		`{"header":{"revision":"3"},"kvs":[{"key":"cC9h","value":"MQ==","lease":"0"}],"count":"1"}`: "^p/a=1$",
 
 		"":                     "is empty",
 		"port: 80":             "not an export",
@@ -57,6 +57,8 @@ func TestFormats(t *testing.T) {
 		etcd + etcd:            "more data",
 
 		`[{"key":"p/","value":""}]`:                                "no key",
+		`[{"key":"a","value":""}]`:                                 "pontoon restore",
+		`{"kvs":[{"key":"cC9h","value":"MQ=="}],"count":"2"}`:      "--limit",
 		`[{"key":"q/a","value":""}]`:                               `only keys such as "q/a"`,
 		`{"key":"p/a","value_b64":"secret!"}` + "\n":               "expected base64 .* line breaks$",
 		`[{"key":"p/a","value":"on!"}]`:                            "base64",
@@ -71,6 +73,31 @@ func TestFormats(t *testing.T) {
 				t.Errorf("%q: got %q, want %q", text, got, want)
 			}
 		}
+	}
+}
+
+func TestLossesOfConsul(t *testing.T) {
+	s, err := FromFile(strings.NewReader(`[
+		{"key":"old/","flags":0,"value":""},
+		{"key":"old/a","flags":42,"value":"MQ==","namespace":"default"},
+		{"key":"old/b","flags":0,"value":"Mg==","namespace":"team"},
+		{"key":"old/lock","flags":3304740253564472344,"value":""},
+		{"key":"old/rounded","flags":3304740253564472300,"value":""},
+		{"key":"old/semaphore","flags":16210313421097356768,"value":""},
+		{"key":"other/a","flags":42,"value":""}]`))
+	must(t, err)
+	s.Notes = &Notes{}
+	if got, want := keysOf(s.Renamed("old/", "p/"), nil), "p/= p/a=1 p/b=2"; got != want {
+		t.Errorf("the keys are %q, want %q", got, want)
+	}
+	want := []string{
+		`left out 1 folder of Consul, such as "old/"`,
+		`dropped Consul's flags of 1 key, such as "old/a"`,
+		`merged 1 key from Consul's other namespaces or partitions with the default one, such as "old/b"`,
+		`left out 3 keys with a lease, a session or a lock, such as "old/lock"`,
+	}
+	if got := s.Notes.Lines(); !slices.Equal(got, want) {
+		t.Errorf("the notes are %q, want %q", got, want)
 	}
 }
 
@@ -113,34 +140,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestLinks(t *testing.T) {
-	t.Chdir(t.TempDir())
-	must(t, os.MkdirAll("real/config/.git", 0o700))
-	must(t, os.WriteFile("real/config/a", []byte("1"), 0o600))
-	must(t, os.Symlink("real", "link"))
-	must(t, os.Symlink("../a", "real/config/.git/ignored"))
-	workDir, err := os.Getwd()
-	must(t, err)
-	for name, want := range map[string]bool{
-		".": false, "real/config/": false, workDir + "/real": false,
-		"link": true, "link/": true, "link/.": true, "link/config": true, workDir + "/link/config/a": true,
-	} {
-		if err := CheckPath(name); errors.Is(err, errLink) != want || (err != nil) != want {
-			t.Errorf("CheckPath(%q) = %v, want an error about a link: %t", name, err, want)
-		}
-	}
-
-	if got, want := keysOf(FromDirectory("real", "p/"), nil), "p/= p/config/= p/config/a=1"; got != want {
-		t.Errorf("the directory has %q, want %q", got, want)
-	}
-	must(t, os.Symlink("a", "real/config/b"))
-	if got, want := keysOf(FromDirectory("real", "p/"), nil), `"config/b" is a symbolic link`; !strings.Contains(got, want) {
-		t.Errorf("the directory has %q, want %q", got, want)
-	}
-}
-
 func sourceOf(keys ...string) Source {
-	return Source{each: func(visit visitor) (int64, error) {
+	return Source{each: func(visit visitor, _ noter) (int64, error) {
 		for _, key := range keys {
 			if err := visit(&api.Entry{Key: key, Value: []byte("v")}); err != nil {
 				return 0, err

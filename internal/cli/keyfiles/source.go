@@ -1,9 +1,14 @@
-// Package keyfiles reads and writes the files of pontoon apply, diff and export. It holds one key in memory at a time.
+// Package keyfiles reads and writes the files of pontoon apply, diff and export, and converts the output of other stores
+// for pontoon restore. Its memory does not depend on the size of a file.
 //
-//	source.go     exports of Pontoon, and how the format of a file is recognized
-//	foreign.go    the output of Consul and etcdctl
-//	directory.go  directories with one file for each key
-//	controls.go   JSON that is safe to print
+//	source.go           exports of Pontoon, and how the format of a file is recognized
+//	foreign.go          the output of Consul and etcdctl
+//	sort.go             the order that a restore needs
+//	directory.go        directories with one file for each key
+//	git.go              which files Git ignores, and which links a commit could have made
+//	directorywriter.go  exports into a directory
+//	notes.go            what a source has left out
+//	controls.go         JSON that is safe to print
 package keyfiles
 
 import (
@@ -26,9 +31,11 @@ import (
 type Source struct {
 	// HasFolders is set if the empty keys that end in a slash are not data; see client.ApplyOptions.SkipFolders.
 	HasFolders bool
+	// Notes, unless it is nil, receives the losses among the selected keys.
+	Notes *Notes
 
 	// each calls visit for each key until visit fails. It returns the revision of the keys, or zero if it is unknown.
-	each func(visit visitor) (revision int64, err error)
+	each func(visit visitor, note noter) (revision int64, err error)
 }
 
 // visitor receives an entry that is valid only during the call.
@@ -51,6 +58,12 @@ var (
 		"etcdctl get -w json\nfor files that are values, name their directory; " +
 		"decompress a compressed backup first; for an encrypted one, add --identity")
 )
+
+// IsForeign reports whether a file is meant to be the output of Consul or etcd. It consumes nothing.
+func IsForeign(file *bufio.Reader) (bool, error) {
+	start, err := textfile.Peek(file)
+	return consulStart.MatchString(start) || etcdStart.MatchString(start), err
+}
 
 // FromFile returns the keys in a file of any supported format.
 func FromFile(file io.Reader) (Source, error) {
@@ -81,13 +94,16 @@ func FromExport(export io.Reader) Source {
 		}
 		return nil
 	}
-	return Source{each: func(visit visitor) (int64, error) {
+	return Source{each: func(visit visitor, note noter) (int64, error) {
 		lines := backupfile.NewReader(export, backupfile.Options{Limits: backupfile.StoredLimits, Backup: true, Reserve: limitLine})
 		err := lines.Each(func(l backupfile.Line) error {
 			switch {
 			case l.Delete:
 				return fmt.Errorf("line %d deletes a key, so the file is not an export", lines.LineNumber())
-			case l.Key == "" || l.Leased():
+			case l.Key == "":
+				return nil
+			case l.Leased():
+				note(leased, l.Key)
 				return nil
 			}
 			return visit(&api.Entry{Key: l.Key, Value: l.Value, ModRevision: l.ModRevision, Protected: l.Protected})
@@ -99,10 +115,27 @@ func FromExport(export io.Reader) Source {
 	}}
 }
 
+// Renamed returns the keys under one prefix, with another prefix in its place.
+func (s Source) Renamed(from, to string) Source {
+	renamed := s
+	renamed.each = func(visit visitor, _ noter) (int64, error) { // s.Notes gets the original names
+		return s.under(from, func(e *api.Entry) error {
+			e.Key = to + e.Key[len(from):]
+			return visit(e)
+		})
+	}
+	return renamed
+}
+
 // under is like each, but selects the keys under a prefix. It fails with ErrNoKeys if there are none.
 func (s Source) under(prefix string, visit visitor) (revision int64, err error) {
 	found := false
 	other := "" // an example of a key that is not selected
+	note := func(l loss, key string) {
+		if strings.HasPrefix(key, prefix) {
+			s.Notes.add(l, key)
+		}
+	}
 	revision, err = s.each(func(e *api.Entry) error {
 		if !strings.HasPrefix(e.Key, prefix) {
 			other = e.Key
@@ -111,15 +144,20 @@ func (s Source) under(prefix string, visit visitor) (revision int64, err error) 
 		isFolder := s.HasFolders && undo.IsFolder(e.Key, e.Value)
 		found = found || !isFolder
 		return visit(e)
-	})
+	}, note)
 	switch {
 	case err != nil || found:
 		return revision, err
-	case other != "":
-		return 0, fmt.Errorf("%w under %s, only keys such as %s\nin a file, --prefix selects keys and does not rename them",
-			ErrNoKeys, errs.Quote(prefix), errs.Quote(other))
+	case prefix == "":
+		return 0, ErrNoKeys
+	case other == "":
+		return 0, fmt.Errorf("%w under %s", ErrNoKeys, errs.Quote(prefix))
 	}
-	return 0, fmt.Errorf("%w under %s", ErrNoKeys, errs.Quote(prefix))
+	hint := "to take the keys from another prefix, name it with --from-prefix"
+	if !strings.Contains(other, "/") {
+		hint = "to load keys that are in no folder, use pontoon restore"
+	}
+	return 0, fmt.Errorf("%w under %s, only keys such as %s\n%s", ErrNoKeys, errs.Quote(prefix), errs.Quote(other), hint)
 }
 
 // WriteExport writes the keys under a prefix to w. After an error, the export lacks its last line, so it cannot be
