@@ -111,27 +111,21 @@ var ErrLineEnds = &errs.Error{
 var ErrNotExport = &errs.Error{
 	Err:    errs.BadRequest,
 	Detail: "the file is not an export or a backup of Pontoon, which is UTF-8 with one JSON object per line",
-	Hint: "for a directory or the output of Consul or etcdctl, use pontoon apply; " +
+	Hint: "for the output of Consul or etcdctl, use pontoon restore; for a directory of values, use pontoon apply; " +
 		"to store a file as one value, use pontoon put KEY < FILE",
 }
 
-// errUTF16 is for backups only. A user can check the values in an import, but trusts a backup to be exact.
-var errUTF16 = &errs.Error{
-	Err:    errs.BadRequest,
-	Detail: "the backup is in UTF-16, as PowerShell writes redirected output, which can also change values",
-	Hint:   "write the backup with pontoon backup FILE",
-}
-
-// NewReader returns a Reader for the lines in src. It ignores a byte order mark, and converts an import from UTF-16.
+// NewReader returns a Reader for the lines in src, which it decodes with package textfile.
 func NewReader(src io.Reader, o Options) *Reader {
 	// The longest line has the longest key and value, with each byte escaped as \u0001.
 	const otherFields = 4 << 10
 	longest := 6*(int(o.Limits.ValueBytes)+o.Limits.KeyBytes) + otherFields
 
-	if !o.Backup {
-		src = textfile.NewReader(src)
+	decode := textfile.NewReader
+	if o.Backup {
+		decode = textfile.NewBackupReader
 	}
-	r := &Reader{options: o, lines: newLineReader(src, longest)}
+	r := &Reader{options: o, lines: newLineReader(decode(src), longest)}
 	if o.Reserve != nil {
 		r.lines.reserve = o.Reserve
 	}
@@ -236,19 +230,15 @@ func (r *Reader) parseNext() (Line, error) {
 
 // notExport returns the error for a first line that is in another format. err is the parser's.
 func notExport(text []byte, err error) error {
-	switch {
-	case bytes.HasPrefix(text, []byte("\xff\xfe")), bytes.HasPrefix(text, []byte("\xfe\xff")):
-		return errUTF16
-	case text[0] == '{' && json.Valid(text): // it may be a user's own line, so name the unknown field
+	if text[0] == '{' && json.Valid(text) { // it may be a user's own line, so name the unknown field
 		return &errs.Error{Err: ErrNotExport, Detail: ErrNotExport.Detail + "; " + err.Error(), Hint: ErrNotExport.Hint}
 	}
 	return ErrNotExport
 }
 
 // exportLine matches a line that may be invalid or truncated, but is meant to be in this format: an object with a field
-// of this format before any nested value, one that ends within the name of its first field, or one in UTF-16 without a
-// byte order mark.
-var exportLine = regexp.MustCompile(`^\s*\{([^{[]*"(` + strings.Join(lineFields, "|") + `)"|"\w*$)|^\x00?\{\x00`)
+// of this format before any nested value, or one that ends within the name of its first field.
+var exportLine = regexp.MustCompile(`^\s*\{([^{[]*"(` + strings.Join(lineFields, "|") + `)"|"\w*$)`)
 
 // nextText returns the text of the next line that is not blank.
 func (r *Reader) nextText() ([]byte, error) {
@@ -256,7 +246,6 @@ func (r *Reader) nextText() ([]byte, error) {
 		text, err := r.lines.next()
 		r.joined = nil
 		if r.number == 0 {
-			text = bytes.TrimPrefix(text, []byte("\ufeff"))
 			r.joined = checkJoined(text)
 		}
 		if err == io.EOF {
@@ -267,7 +256,7 @@ func (r *Reader) nextText() ([]byte, error) {
 			detail := fmt.Sprintf("line %d exceeds the limit of %d bytes", r.number, r.lines.limit)
 			return nil, &errs.Error{Err: errs.TooLarge, Detail: detail}
 		}
-		if errors.Is(err, textfile.ErrInvalidUTF16) {
+		if _, is := errors.AsType[textfile.EncodingError](err); is {
 			return nil, &errs.Error{Err: errs.BadRequest, Detail: fmt.Sprintf("line %d: %v", r.number, err)}
 		}
 		if err != nil {

@@ -46,7 +46,7 @@ func TestFilesFromWindows(t *testing.T) {
 		{"a backup with a mark", "\ufeff" + text, true, "Zürich"},
 		{"an import in UTF-16", inUTF16, false, "Zürich"},
 		{"a backup in UTF-16", inUTF16, true, "is in UTF-16"},
-		{"UTF-16 without a mark", inUTF16[2:], false, "if the file is in UTF-16"},
+		{"UTF-16 without a mark", inUTF16[2:], false, "UTF-16 without a byte order mark"},
 		{"invalid UTF-16", strings.Replace(inUTF16, "\xfc\x00", "\x3d\xd8", 1), false, "line 1: the text is not valid UTF-16"},
 		{"carriage returns", strings.ReplaceAll(text, "\n", ""), true, "carriage return"},
 		{"invalid UTF-8 after a mark", "\ufeff" + strings.ReplaceAll(text, "ü", "\xfc"), false, "UTF-8"},
