@@ -108,6 +108,9 @@ type Status struct {
 	Flags map[string]string `json:"flags,omitempty"`
 	Peers []Peer            `json:"peers"` // all other members
 
+	// AwaitingRestore is true while the cluster refuses clients because of --await-restore.
+	AwaitingRestore bool `json:"awaiting_restore,omitempty"`
+
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
 	Upgrade  string   `json:"upgrade,omitempty"`  // which members hold Level back, why, and what to do
 }

@@ -91,6 +91,7 @@ const (
 	CodeNoLeader             Code = "no_leader"
 	CodeStopping             Code = "stopping"
 	CodeUnavailable          Code = "unavailable"
+	CodeAwaitingRestore      Code = "awaiting_restore"
 	CodeCommitTimeout        Code = "commit_timeout"
 	CodeTransferTimeout      Code = "transfer_timeout"
 	CodeMemberSilent         Code = "member_silent"
@@ -118,7 +119,7 @@ var statusCodes = map[int][]Code{
 	http.StatusUnprocessableEntity:   {CodeIdempotencyMismatch},
 	http.StatusTooManyRequests:       {CodeOverloaded},
 	http.StatusNotImplemented:        {CodeUnsupported},
-	http.StatusServiceUnavailable:    {CodeNoLeader, CodeStopping, CodeUnavailable},
+	http.StatusServiceUnavailable:    {CodeNoLeader, CodeStopping, CodeUnavailable, CodeAwaitingRestore},
 	http.StatusGatewayTimeout:        {CodeCommitTimeout, CodeTransferTimeout, CodeMemberSilent},
 	http.StatusInsufficientStorage:   {CodeDiskLow, CodeMemoryLow, CodeQuotaExceeded},
 }

@@ -70,14 +70,18 @@ type RestoreOptions struct {
 	Tokens *bool
 	// AllowAnonymous allows the restore even if the backup's cluster required authentication and this one will not.
 	AllowAnonymous bool
+	// Awaited makes the restore fail with [api.CodePreconditionFailed] unless the cluster is waiting for one.
+	Awaited bool
 }
 
 // Restore writes the keys of a backup, with their remaining TTLs, and raises the revision of the
 // store above that of the backup. Keys that are not in the backup are not changed. After an error,
 // restore the entire backup again; [api.Error].Applied has what was already written. o may be nil.
+//
+// A cluster that is waiting for a restore opens with exactly the keys and tokens of this backup.
 func (c *Client) Restore(ctx context.Context, backup io.Reader, o *RestoreOptions) (done api.Imported, err error) {
 	if len(c.endpoints) > 1 { // the backup can be sent only once
-		if err := c.findAvailableMember(ctx); err != nil {
+		if _, err := c.AwaitsRestore(ctx); err != nil {
 			return done, err
 		}
 	}
@@ -88,6 +92,30 @@ func (c *Client) Restore(ctx context.Context, backup io.Reader, o *RestoreOption
 	if o != nil && o.AllowAnonymous {
 		path += "&allow_anonymous=true"
 	}
+	if o != nil && o.Awaited {
+		path += "&awaited=true"
+	}
 	err = c.Do(ctx, http.MethodPost, path, backup, &done)
 	return done, err
+}
+
+// AwaitsRestore reports whether the cluster refuses clients until a restore has finished (see --await-restore). It
+// needs no credentials. The next request goes to the member that has responded.
+func (c *Client) AwaitsRestore(ctx context.Context) (bool, error) {
+	r := request{
+		method:       http.MethodGet,
+		path:         "/v1/kv",
+		query:        "limit=1",
+		repeatable:   true,
+		finalCode:    api.CodeAwaitingRestore,
+		readResponse: decode(nil),
+	}
+	err := c.send(ctx, &r)
+	if errors.Is(err, api.CodeAwaitingRestore) {
+		return true, nil
+	}
+	if IsTemporary(err) {
+		return false, err
+	}
+	return false, nil // any other error, such as a missing right, comes from an open cluster
 }

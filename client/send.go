@@ -51,6 +51,7 @@ type request struct {
 	body                []byte
 	stream              io.Reader     // instead of body; can be read only once
 	repeatable          bool          // a retry does no harm
+	finalCode           api.Code      // an error with this code is the result, even if it is temporary
 	long                bool          // an attempt may take longAttemptTimeout, even beyond Options.Timeout
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
 	maxTimeout          time.Duration // maximum time for a retryable attempt; the default is maxAttemptTimeout
@@ -144,6 +145,10 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		err := c.attemptWithLogin(ctx, r, deadline)
 		if err == nil {
 			return nil
+		}
+
+		if r.finalCode != "" && errors.Is(err, r.finalCode) {
+			return err
 		}
 
 		var stopErr error

@@ -115,6 +115,11 @@ func (c *call) logIn(ctx context.Context) error {
 	if credentials == "" {
 		return nil
 	}
+	if c.Name() == "restore" || c.Name() == "status" { // a cluster that awaits a restore has no users yet
+		if awaits, err := c.AwaitsRestore(ctx); awaits || err != nil {
+			return err
+		}
+	}
 	user, password, _ := strings.Cut(credentials, ":")
 	token, err := c.Login(ctx, user, password)
 	if err != nil {

@@ -130,6 +130,8 @@ func (s survey) outage() string {
 
 	quorum := s.voters()/2 + 1
 	switch {
+	case slices.ContainsFunc(s.statuses(), func(status api.Status) bool { return status.AwaitingRestore }):
+		return "the cluster is waiting for a restore; run pontoon restore with a backup or, if there is none, pontoon restore --empty"
 	case s.voters() == 0:
 		return "the responding member has not joined a cluster yet"
 	case s.commitStalled() && len(s.cutOff()) > 0:

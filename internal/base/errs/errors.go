@@ -27,6 +27,11 @@ var (
 		"split the value into several keys, or raise --max-value-bytes on every member")
 	Precondition = notApplied(api.CodePreconditionFailed, "Precondition failed", "the precondition does not hold",
 		"read the key again, then retry with the current ETag")
+	NotAwaitingRestore = notApplied(api.CodePreconditionFailed, "Already open", "the cluster is not waiting for a restore",
+		"another restore may have opened it; check its keys before you restore again")
+	RestoreSuperseded = notApplied(api.CodePreconditionFailed, "Restore superseded",
+		"another restore has taken over, and the cluster keeps no keys of this one",
+		"let the other restore finish; restore again only if pontoon status still shows the wait afterward")
 	LeaseExists = notApplied(api.CodeBadRequest, "Lease exists", "a lease with this ID already exists",
 		"choose another ID, or let the cluster assign one")
 	LeaseNotFound = notApplied(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
@@ -106,6 +111,8 @@ var (
 		"retry on another member; if this persists, check this member's system log")
 	MemberFull = notApplied(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
 		"retry on another member; run pontoon status for details")
+	AwaitingRestore = notApplied(api.CodeAwaitingRestore, "Awaiting a restore", "the cluster is waiting for a restore",
+		"retry later; an operator opens the cluster with pontoon restore")
 	Stopping = notApplied(api.CodeStopping, "Stopping", "this member is shutting down",
 		"retry on another member, or when this one is back")
 	Overloaded = notApplied(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",

@@ -71,6 +71,7 @@ type State struct {
 	ApplyLag           int64   `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
 	ProposalsQueued    int     `name:"proposals_queued" help:"Commands waiting to be proposed."`
 	Unavailable        bool    `name:"unavailable" help:"1 while this member sends its clients to other members."`
+	AwaitingRestore    bool    `name:"awaiting_restore" help:"1 while the cluster refuses clients until pontoon restore has finished."`
 	FailingTasks       int     `name:"failing_tasks" help:"Background tasks that are failing; pontoon status describes them."`
 	SyncSeconds        float64 `name:"disk_sync_seconds" help:"Current duration of a log write; rises while a write is hung."`
 	DiskLow            bool    `name:"disk_low" help:"1 while less than the disk reserve is free, or the volumes are too small."`

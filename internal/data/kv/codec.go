@@ -124,7 +124,7 @@ func (b *Batch) code(c *codec.Coder) {
 }
 
 func (cmd *Command) code(c *codec.Coder) {
-	cmd.codeOp(c)
+	cmd.codeRestoreAndOp(c)
 	if !cmd.Op.known() {
 		c.Fail(fmt.Errorf("op %d: %w", cmd.Op, codec.ErrUnknownVersion))
 		return

@@ -50,6 +50,7 @@
 //	check.go        verifies that the parts of a state agree with each other
 //	tokenbackup.go  tokens in backups
 //	txnmemory.go    estimates the memory that a transaction needs
+//	await.go        a cluster that is closed until a restore
 //	load.go         creates a state from the data of another store
 //
 // txn.go, lease.go, renewal.go, token.go, user.go, idempotency.go and replay.go each implement one feature.

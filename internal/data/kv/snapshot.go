@@ -56,6 +56,9 @@ const (
 	partToken                     // token
 	partMark                      // history.Times
 	partHash                      // digest; always the last part
+	partRestore                   // awaitedRestore; only in a closed cluster
+
+	newestPart = partRestore
 )
 
 // MaxHeaderSize is the maximum size of a snapshot's header in bytes.
@@ -197,6 +200,9 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 		seen.tokens.sum += w.encode(partToken, t.code)
 	}
 	w.writeParts(partMark, past.Encode(history.Times))
+	if s.restore.closed {
+		w.encode(partRestore, s.restore.code)
+	}
 	return seen.hashWith(past.Digest())
 }
 
@@ -268,6 +274,8 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 		return b.history.Decode(history.Recent, content)
 	case partMark:
 		return b.history.Decode(history.Times, content)
+	case partRestore:
+		s.restore.code(in)
 	case partHash:
 		b.hash.code(in)
 	}
@@ -408,9 +416,9 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 		switch {
 		case err != nil:
 			return nil, err
-		case part > partHash:
+		case part > newestPart:
 			return nil, in.newerOrDamaged("part", part)
-		case part < last:
+		case part < last && part != partHash:
 			return nil, fmt.Errorf("part %d after %d: %w", part, last, codec.ErrCorrupt)
 		}
 		if err := f(part, content); err != nil {

@@ -37,6 +37,7 @@ type State struct {
 	leases      leases
 	idempotency idempotencyTable
 	tokens      tokens
+	restore     awaitedRestore
 
 	// windows has one replay window per member, sorted by ID. It is a slice and not a map,
 	// because it has only a few elements and its order must be the same on all replicas.
@@ -124,6 +125,7 @@ type footprint struct {
 	tokens    uint64 // differs after any change to tokens, users or roles
 	leases    int    // the number of leases
 	leaseTTL  int64  // of the lease that an OpKeepAlive renews
+	restore   awaitedRestore
 }
 
 func (s *State) footprint(c *Command) footprint {
@@ -134,6 +136,7 @@ func (s *State) footprint(c *Command) footprint {
 		oldest:    retention.Oldest,
 		tokens:    s.tokens.sum + s.tokens.revision,
 		leases:    s.Leases(),
+		restore:   s.restore,
 	}
 	if c.Op == OpKeepAlive {
 		renewed, _ := s.leases.byID.Get(c.Lease)
@@ -142,9 +145,12 @@ func (s *State) footprint(c *Command) footprint {
 	return f
 }
 
-// run takes a command through its checks, in this order: the sender's rights and credentials, the idempotency key
-// (runIdempotent), and the sender's quota (execute).
+// run takes a command through its checks, in this order: its restore, the sender's rights and credentials, the
+// idempotency key (runIdempotent), and the sender's quota (execute).
 func (s *State) run(c *Command, index uint64) Result {
+	if s.isSuperseded(c) {
+		return s.refuse(RefusedSuperseded)
+	}
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
 	}
@@ -437,8 +443,8 @@ func (s *State) savepoint() (undo func()) {
 	}
 }
 
-// DropData releases the keys, the history, the leases and the stored results. Afterward, only the tokens and the replay
-// windows may be read.
+// DropData releases the keys, the history, the leases and the stored results. Afterward, only the tokens, the replay
+// windows and AwaitsRestore may be read.
 func (s *State) DropData() {
 	s.items = newRecords()
 	s.history = history.Recorder{}
@@ -481,6 +487,9 @@ func (s *State) hashWith(past history.Digest) uint64 {
 		h = codec.Fold(h, 1)
 	}
 	h = s.tokens.revoked.foldInto(h)
+	if s.restore.closed {
+		h = codec.Fold(h, hashOf(&s.restore))
+	}
 	for i := range s.windows {
 		h = codec.Fold(h, hashOf(&s.windows[i]))
 	}

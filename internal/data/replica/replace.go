@@ -12,6 +12,7 @@ type Summary struct {
 	Keys, Leases, StoredResults int
 	Memory, PeakMemory          int64 // see kv.State.Memory and history.History.PeakData
 	History                     api.HistoryStatus
+	AwaitsRestore               bool
 }
 
 func summarize(st *kv.State) Summary {
@@ -26,6 +27,7 @@ func summarize(st *kv.State) Summary {
 		Keys:          st.Len(),
 		Leases:        st.Leases(),
 		StoredResults: st.StoredResults(),
+		AwaitsRestore: st.AwaitsRestore(),
 	}
 }
 
@@ -73,7 +75,7 @@ func (r *Replica) setMetadata(state *kv.State, summary Summary) {
 	r.metadata.replacements++
 }
 
-// Peek calls f with a state. f may use only its tokens and replay windows. Peek does not wait for Replace: until the
+// Peek calls f with a state. f may use only what kv.State.DropData keeps. Peek does not wait for Replace: until the
 // new state is complete, f sees the old tokens and windows, as it would on any lagging member.
 func (r *Replica) Peek(f func(*kv.State)) {
 	r.metadata.RLock()

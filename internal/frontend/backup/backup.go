@@ -360,11 +360,11 @@ func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
 	return os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
 }
 
-// runOnce writes a backup, then deletes those that are no longer needed. If the store is empty, it does neither, and
-// returns ErrEmpty.
+// runOnce writes a backup, then deletes those that are no longer needed. If the store is empty or awaits a restore,
+// it does neither, and returns ErrEmpty.
 func (s *Schedule) runOnce(ctx context.Context) error {
 	err := s.catchUp(ctx)
-	if s.Store.Summary().Keys == 0 { // also after an error, because there is nothing to lose
+	if data := s.Store.Summary(); data.Keys == 0 || data.AwaitsRestore { // also after an error, because there is nothing to lose
 		return ErrEmpty
 	}
 	if err != nil {

@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"strconv"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/metrics"
 )
 
@@ -112,7 +114,10 @@ func (s *Server) runCall(ctx context.Context, of method, call func() error) erro
 	series.started.Inc()
 	start := time.Now()
 
-	err := call()
+	err := s.checkOpen(ctx, of)
+	if err == nil {
+		err = call()
+	}
 	if err == nil {
 		series.succeeded.Inc()
 	} else {
@@ -127,7 +132,12 @@ func (s *Server) runCall(ctx context.Context, of method, call func() error) erro
 
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	if !s.monitoring.Public {
-		if _, err := s.caller(r.Context()); err != nil {
+		_, err := s.caller(r.Context())
+		if errors.Is(err, errs.AwaitingRestore) {
+			writeError(w, http.StatusServiceUnavailable, status.New(codes.Unavailable, err.Error()))
+			return
+		}
+		if err != nil {
 			writeError(w, http.StatusUnauthorized, status.New(codes.Unauthenticated, err.Error()+"; send a token, or use --listen-health"))
 			return
 		}

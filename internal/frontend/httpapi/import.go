@@ -39,7 +39,7 @@ type importer struct {
 	restore   bool // the lines are a backup
 	streaming bool // false for an import in one piece
 	timeout   time.Duration
-	series    uint64 // see kv.Command.Series
+	series    uint64 // see kv.Command.Series and kv.Command.Restore
 	chunk     importChunk
 	done      api.Imported
 	floor     int64 // with restore=true: what bumpFloor has reserved so far
@@ -73,10 +73,13 @@ func (c *Call) importKeys() error {
 	if err := c.req.CheckCanWrite(); err != nil { // before the body needs memory
 		return err
 	}
+	if err := c.checkAwaited(); err != nil {
+		return err
+	}
 
 	im := importer{
 		c:         c,
-		series:    rand.Uint64(),
+		series:    max(rand.Uint64(), 1),
 		timeout:   c.req.Deadline.Sub(c.start),
 		restore:   c.opt.isOn(optRestore),
 		streaming: !c.opt.isOn(optAtomic | optIdempotency),
@@ -117,6 +120,9 @@ func (im *importer) inSlot(run func() error) error {
 		}
 		if err := im.restoreRevocations(); err != nil {
 			return err
+		}
+		if im.c.opensCluster {
+			return im.finishRestore()
 		}
 		if len(im.saved) == 0 && len(im.tokens.Omitted) == 0 {
 			return nil
@@ -324,6 +330,9 @@ func (im *importer) propose(command kv.Command) (kv.Result, error) {
 			c.setReadDeadline(time.Time{})
 		}
 	}
+	if c.opensCluster {
+		return im.proposeWhileClosed(command)
+	}
 	return c.execute(command)
 }
 
@@ -355,7 +364,7 @@ func (im *importer) stopped(line int64, err error) error {
 	failure := &errs.Error{Err: err}
 	if im.lines.Totals().Tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
 		failure.Hint = "restore the backup without its tokens, or on a member with more memory"
-	} else if errors.Is(err, errs.Unprotected) {
+	} else if errors.Is(err, errs.Unprotected) || errors.Is(err, errs.RestoreSuperseded) {
 		failure.Hint = problem.Hint
 	} else if errors.Is(err, backupfile.ErrJoinedLines) {
 		failure.Hint = backupfile.ErrJoinedLines.Hint

@@ -49,6 +49,7 @@ const (
 	optRestore
 	optTokens
 	optAllowAnonymous
+	optAwaited
 	optWatchKey    // key=, can be repeated
 	optWatchPrefix // prefix=, can be repeated
 	optFrom
@@ -360,6 +361,7 @@ var queryOptions = map[string]queryOption{
 	}},
 	"restore": flagOption(optRestore),
 	"tokens":  flagOption(optTokens),
+	"awaited": flagOption(optAwaited),
 
 	"allow_anonymous": flagOption(optAllowAnonymous),
 

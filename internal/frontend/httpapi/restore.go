@@ -28,6 +28,12 @@ func (im *importer) bumpFloor() error {
 		return nil
 	}
 
+	if im.floor == 0 && im.c.opensCluster {
+		if err := im.beginRestore(); err != nil {
+			return err
+		}
+	}
+
 	floor := kv.SkipTo(needed, time.Now())
 	res, err := im.propose(kv.Skip(floor))
 	if err != nil {
@@ -94,7 +100,7 @@ func (im *importer) reasonToOmit(t *kv.SavedToken, expired bool) string {
 		return "the token has expired"
 	case exists && im.c.req.Token.Rights.Tokens:
 		return "the name is in use"
-	case im.opensCluster(t):
+	case im.givesEveryoneControl(t):
 		return "everyone would get this token's rights; " +
 			"to accept this, add --tokens and --allow-anonymous (tokens=true and allow_anonymous=true)"
 	}
@@ -127,6 +133,12 @@ func (im *importer) tokenCommand() kv.Command {
 // portAcceptsTokens reports whether the backup's tokens may be created through the port that received the request.
 func (im *importer) portAcceptsTokens() bool { return !im.c.onEtcdPort || hasOnlyUsers(im.saved) }
 
+// Reasons why the tokens of a backup cannot be restored.
+const (
+	needClientPort = "some of them are not users or roles, so they need the client port (PONTOON_LISTEN_CLIENT)"
+	needSecret     = "none of them has all rights, no TTL and no quota, so the members must have --secret-file"
+)
+
 // restoreTokens creates the tokens. The keys have already been restored, so a refusal is reported in the result.
 func (im *importer) restoreTokens() error {
 	done := &im.tokens
@@ -135,7 +147,7 @@ func (im *importer) restoreTokens() error {
 		return nil
 	}
 	if !im.portAcceptsTokens() {
-		done.Skipped = "some of them are not users or roles, so they need the client port (PONTOON_LISTEN_CLIENT)"
+		done.Skipped = needClientPort
 		im.done.Tokens = done
 		return nil
 	}
@@ -144,7 +156,7 @@ func (im *importer) restoreTokens() error {
 	case res.Refused == kv.RefusedCondition:
 		done.Skipped = "the cluster has had tokens of its own, so these may have been revoked"
 	case res.Refused == kv.RefusedLastToken:
-		done.Skipped = "none of them has all rights, no TTL and no quota, so the members must have --secret-file"
+		done.Skipped = needSecret
 	case errors.Is(err, errs.Forbidden):
 		done.Skipped = "the token " + im.c.req.Token.Name + " may not restore tokens"
 	case errors.Is(err, errs.TooManyTokens):

@@ -1,6 +1,8 @@
 package status
 
 import (
+	"context"
+
 	"go.etcd.io/raft/v3"
 
 	"pontoon/internal/base/logging"
@@ -9,7 +11,8 @@ import (
 
 // Gauges returns the current values for /metrics.
 func (r *Reporter) Gauges() metrics.State {
-	applied := r.o.State.Status.Load() // first, so that it is not ahead of the commit index
+	awaitsRestore, _ := r.awaitsRestore(context.Background()) // other gauges show why reads fail
+	applied := r.o.State.Status.Load()                        // first, so that it is not ahead of the commit index
 	now := r.o.Raft.Load()
 	table := now.Members
 	self, listed := table.Get(r.o.Config.ID)
@@ -31,6 +34,7 @@ func (r *Reporter) Gauges() metrics.State {
 		Recovering:      r.recovering(),
 		Diverged:        applied.Diverged(),
 		Unavailable:     r.o.Health.Load().Unavailable != nil,
+		AwaitingRestore: awaitsRestore,
 		FailingTasks:    len(logging.Failures(r.o.Log)),
 
 		SyncSeconds:      now.SyncTime.Seconds(),

@@ -197,6 +197,7 @@ var roles = map[raft.StateType]string{raft.StateLeader: api.RoleLeader, raft.Sta
 
 // Status returns what this member knows about itself and its peers.
 func (r *Reporter) Status(ctx context.Context) api.Status {
+	awaitsRestore, restoreErr := r.awaitsRestore(ctx)
 	applied := r.o.State.Status.Load() // first, so that it is not ahead of the commit index
 	now := r.o.Raft.Load()
 	members := now.Members
@@ -249,10 +250,11 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Diverged:       applied.Diverged(),
 		Unavailable:    r.o.Health.Load().Unavailable != nil,
 		CommitStalled:  now.CommitStalled,
-		Problems:       r.problems(),
+		Problems:       append(r.problems(), restoreProblems(awaitsRestore, restoreErr)...),
 		UptimeSeconds:  time.Since(r.started).Seconds(),
 		Peers:          r.peers(ctx, members),
 
+		AwaitingRestore:     awaitsRestore,
 		PeerPortUnprotected: r.peerPortUnprotected(),
 	}
 }

@@ -1,0 +1,47 @@
+package cli
+
+import (
+	"bytes"
+	"errors"
+	"sync"
+
+	"pontoon/api"
+	"pontoon/client"
+	"pontoon/internal/data/backupfile"
+)
+
+// This file has the parts of pontoon restore for a cluster that was created with --await-restore.
+
+// askIfAwaited starts to ask whether the cluster is waiting for a restore, and returns a function that waits for the
+// answer. It takes a while to download and verify a backup. If another restore opens the cluster meanwhile, this one
+// must fail, and not overwrite the keys that applications are already using.
+func (c *call) askIfAwaited() func() (bool, error) {
+	answer := sync.OnceValues(func() (bool, error) { return c.AwaitsRestore(c.Context()) })
+	go answer()
+	return answer
+}
+
+// errNeedsWholeRestore is the error for a restore of selected keys into a closed cluster.
+var errNeedsWholeRestore = errors.New("the cluster is waiting for a whole restore; omit --prefix and --match, " +
+	"or first open the cluster with pontoon restore --empty")
+
+// openCluster restores the backup into a closed cluster. No client has written anything, so there is nothing to confirm.
+func (r *restore) openCluster() error {
+	if r.flags.dryRun {
+		return r.report(r.source.End, restoreTitle(r.source)+": the cluster is waiting for a restore, and would open with it\n")
+	}
+	return r.writeAll()
+}
+
+// restoreEmpty opens a cluster without a backup. Revisions still jump, so that fencing tokens do not repeat.
+func (c *call) restoreEmpty() error {
+	empty := backupfile.AppendTrailer(nil, api.Trailer{End: true, Revision: 1})
+	if _, err := c.AwaitsRestore(c.Context()); err != nil { // unlike Restore, it waits for a member
+		return err
+	}
+	done, err := c.Restore(c.Context(), bytes.NewReader(empty), &client.RestoreOptions{Awaited: true})
+	if err != nil {
+		return err
+	}
+	return c.report(done, "the cluster is open, and empty\n")
+}

@@ -1,0 +1,52 @@
+package frontend
+
+import (
+	"errors"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/access"
+)
+
+// CheckOpen returns errs.AwaitingRestore if the cluster is closed to clients (see kv.State.AwaitsRestore). It must
+// precede Authorize, because a closed cluster knows no tokens, and clients give up when theirs is rejected.
+//
+// The cluster may have opened without this member, so the member catches up before it calls the cluster closed. If it
+// cannot, the error is that of an outage.
+func (r *Request) CheckOpen() error {
+	a := r.Access
+	if a.IsOpen() {
+		return nil
+	}
+
+	ctx, cancel := r.WithDeadline()
+	defer cancel()
+	err := a.Tokens.AwaitReplay(ctx) // needs no majority, so stale reads work after a restart
+	if err == nil && !a.IsOpen() {
+		err = a.Tokens.CatchUp(ctx)
+	}
+	switch {
+	case a.IsOpen():
+		return nil
+	case errors.Is(err, errs.ReadTimeout): // its outcome is unknown, so clients would not retry a write
+		return errs.Outdated
+	case err != nil:
+		return err
+	}
+	return errs.AwaitingRestore
+}
+
+// authorizeWhileClosed is Authorize for the calls that a closed cluster serves. It does not reject an unknown token,
+// because the restore may bring it back.
+func (r *Request) authorizeWhileClosed(right access.Right) error {
+	err := r.Caller.Authorize(right, r.WithDeadline)
+	switch {
+	case !errors.Is(err, access.ErrUnknownToken):
+		return err
+	case r.Access.IsOpen(): // it may have opened after the token was looked up
+		return r.Caller.Authorize(right, r.WithDeadline)
+	}
+	return &errs.Error{
+		Err:  errs.AwaitingRestore,
+		Hint: "tokens work again after the restore; until then, use --secret-file and no token",
+	}
+}

@@ -1,0 +1,92 @@
+package httpapi
+
+import (
+	"errors"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
+	"pontoon/internal/data/kv"
+)
+
+// This file serves a cluster that is closed until a restore is complete; see kv.State.AwaitsRestore.
+
+// checkOpen refuses a call while the cluster is closed, unless operators need it to watch or restore the cluster.
+func (c *Call) checkOpen() error {
+	if !c.route.usesData() {
+		return nil
+	}
+	err := c.req.CheckOpen()
+	isRestore := c.route.path == "/v1/kv" && c.opt.isOn(optRestore)
+	if isRestore && errors.Is(err, errs.AwaitingRestore) {
+		c.opensCluster = true
+		return nil
+	}
+	return err
+}
+
+// usesData reports whether the response depends on the keys, leases or tokens.
+func (r *route) usesData() bool {
+	return r.needs == needKeys || r.needs == needTokens || r.path == "/v1/whoami"
+}
+
+// checkAwaited refuses a request with awaited=true, unless it is the restore that the cluster is waiting for.
+func (c *Call) checkAwaited() error {
+	switch {
+	case !c.opt.isOn(optAwaited) || c.opensCluster:
+		return nil
+	case !c.opt.isOn(optRestore):
+		return badRequest("awaited=true requires restore=true")
+	}
+	return errs.NotAwaitingRestore
+}
+
+// proposeWhileClosed executes a command that takes effect only if no other restore has superseded this one.
+func (im *importer) proposeWhileClosed(command kv.Command) (kv.Result, error) {
+	command.Restore = im.series
+	res, err := im.c.execute(command)
+	if errors.Is(err, errs.Unauthenticated) && im.c.req.Access.IsOpen() { // the other restore has enabled authentication
+		return res, errs.RestoreSuperseded
+	}
+	return res, err
+}
+
+// beginRestore supersedes all earlier restores. It is called only once the body has proved to be a backup, so that a
+// wrong file does not end a restore that is running.
+func (im *importer) beginRestore() error {
+	_, err := im.propose(kv.Command{Op: kv.OpBeginRestore})
+	return err
+}
+
+// finishRestore creates the tokens and opens the cluster. The cluster stays closed if applications would lack their
+// tokens, or if everyone could read protected keys.
+func (im *importer) finishRestore() error {
+	c := im.c
+	command := kv.Command{Op: kv.OpFinishRestore, Saved: im.saved, By: c.req.Token.Principal, Wall: time.Now().UnixMilli()}
+	opened, preview := kv.PreviewFinish(&command)
+	isExposed := im.protected && !backupfile.ProtectsKeys(opened, c.req.Access.AlwaysAuthenticates())
+
+	const withoutTokens = "fix this and restore again; to open the cluster without the tokens, add --tokens=false (tokens=false)"
+	switch {
+	case !im.portAcceptsTokens():
+		return staysClosed("the tokens cannot be restored: "+needClientPort, withoutTokens)
+	case preview.Refused == kv.RefusedLastToken:
+		return staysClosed("the tokens cannot be restored: "+needSecret, withoutTokens)
+	case isExposed && !c.opt.isOn(optAllowAnonymous):
+		return staysClosed(errs.Unprotected.Error(),
+			"restore the backup with its tokens, or restart the members with --secret-file; "+
+				"to serve the keys to everyone, add --allow-anonymous (allow_anonymous=true)")
+	}
+
+	if _, err := im.propose(command); err != nil {
+		return im.stopped(im.lines.LineNumber(), err)
+	}
+	if len(im.saved) > 0 || len(im.tokens.Omitted) > 0 {
+		im.done.Tokens = &im.tokens
+	}
+	return nil
+}
+
+func staysClosed(why, hint string) error {
+	return &errs.Error{Err: errs.BadRequest, Detail: "the cluster stays closed, because " + why, Hint: hint}
+}
