@@ -125,6 +125,22 @@ tests:
           - {labels: '{alertname="PontoonClusterDown", job="pontoon-never-started", severity="critical"}', value: 1}
           - {labels: '{alertname="PontoonClusterDown", job="targets-gone", severity="critical"}', value: 1}
 
+  - name: a new cluster is waiting for a restore
+    interval: 1m
+    input_series:
+      - {series: 'pontoon_awaiting_restore{job="waiting", instance="1"}', values: '1x10'}
+      - {series: 'pontoon_awaiting_restore{job="waiting", instance="2"}', values: '1x10'}
+      - {series: 'pontoon_awaiting_restore{job="restored", instance="1"}', values: '1x2 0x8'}
+      - {series: 'pontoon_awaiting_restore{job="restored", instance="2"}', values: '1x10'} # lagging
+    alert_rule_test:
+      - alertname: PontoonAwaitingRestore
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: waiting}
+            exp_annotations:
+              summary: waiting is a new cluster, and refuses clients until you run pontoon restore.
+              runbook_url: docs/runbook.md#a-cluster-is-waiting-for-a-restore
+
   - name: Prometheus has no targets
     interval: 1m
     input_series: []

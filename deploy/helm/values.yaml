@@ -55,6 +55,10 @@ backup:
   every: 4h
   keep: 7 # newest backups, in addition to the first one of each of the last seven days
 
+# If all volumes are lost, the new cluster refuses clients until "pontoon restore" has finished, instead of serving an
+# empty store. Set this value after the first installation; it has no effect on an existing cluster.
+awaitRestore: false
+
 storage: # the chart cannot change these settings after installation
   size: 10Gi
   className: "" # default: the Kubernetes cluster's default storage class

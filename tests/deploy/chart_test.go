@@ -78,6 +78,7 @@ func TestChartUsesValues(t *testing.T) {
 			`secretName: "my-secret"`,
 			"--backup-dir=s3://my-backups/pontoon",
 			"--backup-recipient=age1abc",
+			`{name: PONTOON_AWAIT_RESTORE, value: "true"}`,
 			`storageClassName: "fast"`,
 			`"disk":"ssd"`,
 			"PONTOON_LOG_LEVEL",
@@ -93,6 +94,14 @@ func TestChartUsesValues(t *testing.T) {
 				t.Errorf("with %s, the objects do not contain %s", arguments, text)
 			}
 		}
+	}
+}
+
+// A first installation serves clients, even with off-site backups, unless its values say otherwise.
+func TestChartStartsOpen(t *testing.T) {
+	t.Parallel()
+	if strings.Contains(harness.RunTool(t, "helm", "template", chart, "--set", "backup.url=s3://b/p"), "AWAIT_RESTORE") {
+		t.Error("without awaitRestore, a new cluster waits for a restore")
 	}
 }
 

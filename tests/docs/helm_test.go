@@ -340,17 +340,21 @@ func (r *release) checkRejected(file string) {
 	}
 }
 
-// restore loads a backup into a new installation. The backup is a file, because the test has no bucket. The client
-// does not write in the meantime, as the guide requires.
+// restore loads a backup into a new installation, while the client keeps trying to write. The backup is a file, because
+// the test has no bucket.
 func (r *release) restore() {
 	r.do(r.block("backups", "Write a backup now", "pontoon backup"))
+	r.writeValues(3, harness.Submatches(`(?m)^(awaitRestore: .*)$`, r.block("backups", "Store backups off-site", "helm upgrade"))[0])
 	r.do(`helm uninstall pontoon --wait --cascade foreground
 		kubectl delete pvc --all
 		kubectl delete secret pontoon
 		touch backup.env`)
+	stopWriting := r.startWriting()
+	defer stopWriting() // writes fail until the restore has finished
+
 	r.do(r.block("backups", "Restore from a backup", "helm upgrade"))
-	if keys := r.do("pontoon ls"); strings.Contains(keys, "web/") {
-		r.T.Fatalf("the new installation has the keys %.200q, want none", keys)
+	if _, err := r.asClient("ls", "web/"); !strings.Contains(fmt.Sprint(err), "restore") {
+		r.T.Fatalf("before the restore, a list returns %v, want an error that names the restore", err)
 	}
 	r.do("pontoon restore - < before-upgrade.ndjson")
 }

@@ -105,6 +105,10 @@ spec:
             # Only commands in the pod trust the issuer. The member does not accept client certificates from it.
             - {name: PONTOON_SERVER_CA, value: /certificate/ca.crt}
             {{- end }}
+            {{- if .Values.awaitRestore }}
+            # After a downgrade, an earlier release ignores this variable, but would reject the flag.
+            - {name: PONTOON_AWAIT_RESTORE, value: "true"}
+            {{- end }}
             {{- with .Values.backup.endpoint }}
             - {name: AWS_ENDPOINT_URL, value: {{ quote . }}}
             {{- end }}

@@ -18,3 +18,4 @@ networkPolicy:
   clients: [{podSelector: {matchLabels: {app: web}}}]
   monitoring: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
 monitoring: {serviceMonitor: true, alerts: true, dashboard: true, labels: {release: prometheus}}
+awaitRestore: true
