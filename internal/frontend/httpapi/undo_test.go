@@ -118,7 +118,7 @@ func TestUndo(t *testing.T) {
 
 		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
 		  Idempotency-Key: k
-		200 = {"put":1,"deleted":0,"skipped":1,"revision":12,"first_revision":12}
+		200 = {"put":1,"deleted":0,"skipped":1,"revision":12,"kept":1,"first_revision":12}
 
 		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
 		  Idempotency-Key: k
@@ -288,7 +288,7 @@ func TestUndoChange(t *testing.T) {
 		200 ~ "base":7,"create":{"count":0},"overwrite":{"count":0},"delete":{"count":0},
 
 		POST /v1/undo?change=3-6&prefix=a/&base=7
-		200 = {"put":1,"deleted":1,"skipped":0,"revision":9,"first_revision":8}
+		200 = {"put":1,"deleted":1,"skipped":0,"revision":9,"kept":1,"first_revision":8}
 
 		GET /a/1
 		200 = good

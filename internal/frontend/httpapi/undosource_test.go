@@ -53,7 +53,7 @@ func TestUndoFromBody(t *testing.T) {
 		{call: call, headers: "Idempotency-Key: k", body: backup, status: 400, code: api.CodeBadRequest},
 		{call: "GET /a/gone", status: 404},
 
-		{call: call + "&base=3", body: backup, status: 200, text: `{"put":1,"deleted":0,"skipped":1,"revision":4,"first_revision":4}`},
+		{call: call + "&base=3", body: backup, status: 200, text: `{"put":1,"deleted":0,"skipped":1,"revision":4,"kept":1,"first_revision":4}`},
 		{call: call + "&base=3", body: backup, status: 412, code: api.CodePreconditionFailed},
 		{call: "GET /a/changed", status: 200, text: "new"},
 		{call: call + "&overwrite&delete", body: backup, status: 200, text: `{"put":1,"deleted":1,"skipped":1,"revision":6,"first_revision":5}`},
