@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -30,16 +30,46 @@ func TestReadmeDeploy(t *testing.T) {
 	member.Put("prod/obsolete", "x")
 
 	env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
-	revision := strconv.Itoa(1 + len(harness.AwkwardValues) + 1)
-	p := harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-c", strings.Replace(script, "812", revision, 1)))
-	p.WantExit(0)
-	if want := "--if-revision " + revision + "\n"; !strings.Contains(p.Stdout(), want) {
-		t.Errorf("the commands did not print %q", want)
-	}
+	dir := t.TempDir()
+	review, deploy, _ := strings.Cut(script, "pontoon apply")
+	p := harness.Run(t, harness.Command(dir, env, "sh", "-c", review))
+	p.WantExit(4)
+	guard := harness.Submatches(`(--if-revision \S+)\n$`, p.Stdout())[0]
+	deploy = regexp.MustCompile(`--if-revision \S+`).ReplaceAllString(deploy, guard)
+	harness.Run(t, harness.Command(dir, env, "sh", "-c", "pontoon apply"+deploy)).WantExit(0)
 	for _, v := range harness.AwkwardValues {
 		member.WantValue("prod/", v)
 	}
 	member.Want(http.StatusNotFound, http.MethodGet, "/prod/obsolete", "")
+}
+
+// The watch loop for Python keeps the text values, whatever else is written or deleted.
+func TestWatchLoopSurvivesBinaryValues(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "python3")
+	s := harness.StartCluster(t, 1)
+	member := s.Procs[1]
+	member.Put("flags/binary", "\xff")
+	member.Put("flags/\xff", "binary key")
+	member.Put("flags/replaced", "text")
+	member.Put("flags/empty", "")
+
+	dir := t.TempDir()
+	harness.WriteFile(t, dir, "pontoon.py", harness.ReadFile(t, "../../examples/pontoon.py"))
+	harness.WriteFile(t, dir, "loop.py", "from pontoon import watch\n"+clientSnippet(t, "py")+`
+    print(flags, flush=True)
+    if "flags/end" in flags:
+        break
+`)
+	p := harness.Run(t, harness.Command(dir, []string{"PONTOON_ENDPOINTS=" + member.URL}, "python3", "loop.py"))
+	poll.Until(t, "the loop has the first keys", func() bool { return p.Stdout() != "" || !p.Running() })
+	member.Put("flags/replaced", "\xff")
+	member.Want(http.StatusNoContent, http.MethodDelete, "/v1/kv/flags/binary", "")
+	member.Put("flags/end", "on")
+	p.WantExit(0)
+	if want := "{'flags/empty': '', 'flags/end': 'on'}\n"; !strings.HasSuffix(p.Stdout(), want) {
+		t.Errorf("the loop printed %q, want it to end with %q", p.Stdout(), want)
+	}
 }
 
 // The shell job queue runs a job exactly once even if the job reuses a locked job's key.
