@@ -111,8 +111,8 @@ var ErrLineEnds = &errs.Error{
 var ErrNotExport = &errs.Error{
 	Err:    errs.BadRequest,
 	Detail: "the file is not an export or a backup of Pontoon, which is UTF-8 with one JSON object per line",
-	Hint: "for the output of Consul or etcdctl, use pontoon restore; for a directory of values, use pontoon apply; " +
-		"to store a file as one value, use pontoon put KEY < FILE",
+	Hint: "pontoon restore also reads the output of consul kv export and etcdctl get -w json; " +
+		"for a directory of values, use pontoon apply; to store a file as one value, use pontoon put KEY < FILE",
 }
 
 // NewReader returns a Reader for the lines in src, which it decodes with package textfile.
