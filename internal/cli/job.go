@@ -34,8 +34,9 @@ type job struct {
 	group    int // the ID of the job's own process group, or 0 if it has none
 	tree     processTree
 
-	held  context.Context // ends when the lock is lost; nil if there is no lock
-	grace time.Duration   // the time between SIGTERM and SIGKILL after the lock is lost
+	held   context.Context // ends when the lock or the registration is lost; nil if there is neither
+	grace  time.Duration   // the time between SIGTERM and SIGKILL after held has ended
+	locked bool            // the job runs under a lock
 
 	forward chan os.Signal // signals for the command itself; dropped if the channel is full
 	exited  chan struct{}  // closed when the command itself has exited
@@ -99,8 +100,8 @@ func (j *job) run() error {
 	return j.wait()
 }
 
-// wait handles signals and the loss of the lock until the command has exited. If a job under a lock was interrupted,
-// wait continues until all of its processes have exited.
+// wait handles signals and the end of held until the command has exited. If held has ended, or a job under a lock was
+// interrupted, wait continues until all of the job's processes have exited.
 func (j *job) wait() error {
 	var lost <-chan struct{}
 	if j.held != nil {
@@ -133,7 +134,8 @@ func (j *job) wait() error {
 		case <-j.tree.childExited:
 			j.tree.reapExcept(j.cmd.Process.Pid)
 		case <-exited:
-			if j.held == nil || !j.running() {
+			childrenMayRemain := !j.locked && graceOver == nil
+			if childrenMayRemain || !j.running() {
 				return j.err
 			}
 			// Only the first poll decides whether the job was interrupted, because Ctrl-C can end the command before

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/api"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -24,7 +25,8 @@ await register("JavaScript", "up", () => process.stdin.toArray())
 process.exitCode = 7`
 )
 
-// The command and the example programs react the same way to an outage, a deleted key and an edited key.
+// The command and the example programs react the same way to an outage, a deleted key, an edited key and
+// rejected credentials.
 func TestRegistrations(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "sh", "cat", "python3", "node")
@@ -89,4 +91,36 @@ func TestRegistrations(t *testing.T) {
 		s.Procs[1].Put(key, "edited")
 	}
 	waitForWarnings("another client has overwritten the key")
+	for key := range commands {
+		s.Procs[1].Get(key, "edited")
+		s.Procs[1].Want(http.StatusNoContent, http.MethodDelete, "/v1/kv/"+key, "")
+	}
+	for key := range commands {
+		waitForKey(key)
+	}
+
+	// The programs have no token, so the first one locks them out until their keys have expired.
+	created := s.Procs[1].Want(http.StatusCreated, http.MethodPost, "/v1/tokens",
+		`{"name":"admin","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`)
+	asAdmin := s.Procs[1].As(harness.Decode[api.Token](t, created.Body).Token)
+	for key := range commands {
+		poll.Until(t, "the expiry of "+key, func() bool {
+			a, err := asAdmin.Try(http.MethodGet, "/v1/kv/"+key, "")
+			return err == nil && a.Status == http.StatusNotFound
+		})
+	}
+	asAdmin.CreateToken("anonymous", `{"prefix":"","access":"write"}`)
+	for key := range commands {
+		waitForKey(key)
+	}
+}
+
+// If the key can never be registered, the program is stopped with its child processes, so that a supervisor notices.
+func TestInvalidRegistrationStopsProgram(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "sh", "sleep")
+	s := harness.StartCluster(t, 1)
+	env := []string{"PONTOON_ENDPOINTS=" + s.Procs[1].URL}
+	command := harness.Command(s.Dir, env, s.Binary, "register", strings.Repeat("k", 8000), "up", "--", "sh", "-c", "sleep 600 & wait")
+	harness.Run(t, command).WantFailure(1, "terminated sh")
 }
