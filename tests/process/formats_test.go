@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -18,21 +19,33 @@ import (
 )
 
 // Every later version upgrades running clusters of these commits.
-var formatCommits = map[int]string{12: "0bb94313", 13: "1a7cc47e"}
+var earlierBuilds = []struct {
+	commit        string
+	format, level int
+}{
+	{"0bb94313", 12, 1},
+	{"1a7cc47e", 13, 1},
+	{"18e0872c", 13, 2},
+}
 
 func TestUpgradeFromEarlierFormats(t *testing.T) {
 	t.Parallel()
-	for format, commit := range formatCommits {
-		old := harness.BinaryOf(t, commit)
-		for name, test := range map[string]func(*upgrade){
-			"one at a time":  (*upgrade).oneAtATime,
-			"all at once":    (*upgrade).allAtOnce,
-			"empty disk":     (*upgrade).emptyDisk,
-			"missing format": (*upgrade).missingFormat,
-		} {
-			t.Run(fmt.Sprintf("format %d/%s", format, name), func(t *testing.T) {
+	for _, build := range earlierBuilds {
+		old := harness.BinaryOf(t, build.commit)
+		tests := map[string]func(*upgrade){
+			"one at a time": (*upgrade).oneAtATime,
+			"all at once":   (*upgrade).allAtOnce,
+		}
+		if build.level == 1 { // members of later levels tell their peers the format
+			tests["empty disk"] = (*upgrade).emptyDisk
+			tests["missing format"] = (*upgrade).missingFormat
+		} else {
+			tests["postponed"] = func(u *upgrade) { u.postponed(build.level) }
+		}
+		for name, test := range tests {
+			t.Run(build.commit+"/"+name, func(t *testing.T) {
 				s := harness.NewCluster(t, 3)
-				u := &upgrade{Cluster: s, format: format, old: old, current: s.Binary}
+				u := &upgrade{Cluster: s, format: build.format, old: old, current: s.Binary}
 				s.Binary = old
 				s.Start(1, 2, 3)
 				test(u)
@@ -102,6 +115,38 @@ func (u *upgrade) allAtOnce() {
 	u.Start(1, 2, 3)
 	u.Procs[3].WantLog("installed a snapshot")
 	u.Procs[3].Want(http.StatusOK, http.MethodGet, "/v1/kv/archived/a?revision=5", "")
+}
+
+// postponed keeps the cluster at the level of the earlier build. That build must be able to read a backup with a
+// revocation, and the log of its restore.
+func (u *upgrade) postponed(level int) {
+	source := harness.NewCluster(u.T, 1)
+	secret := source.NewSecret()
+	source.Start(1)
+	root := source.Procs[1].As(source.RootToken(secret))
+	root.Put("color", "blue")
+	root.CreateToken("web", `{"prefix":"","access":"read"}`)
+	root.Want(http.StatusNoContent, http.MethodDelete, "/v1/tokens/web", "")
+	backup := filepath.Join(source.Dir, "backup.ndjson")
+	source.Output("backup", backup, "--endpoints", root.URL, "--secret-file", secret)
+	harness.RunTool(u.T, u.old, "verify", backup)
+	restore := func() string {
+		const target = "/v1/kv?restore=true&allow_anonymous=true"
+		return u.Procs[1].Want(http.StatusOK, http.MethodPost, target, harness.ReadFile(u.T, backup)).Body
+	}
+
+	u.restart(u.current, []int{1, 2, 3}, "--max-level", strconv.Itoa(level))
+	if got := restore(); !strings.Contains(got, "has not reached feature level 3") {
+		u.T.Errorf("at level %d, the restore returned %s, want a warning about the revocation", level, got)
+	}
+	u.restart(u.old, []int{1})
+	restore()
+	u.compareData()
+
+	u.restart(u.current, []int{1, 2, 3})
+	poll.Until(u.T, "the level to rise", func() bool { return u.Procs[1].Status().Level > level })
+	restore()
+	wantRevocations(u.T, u.Procs[2], "web")
 }
 
 // emptyDisk replaces a member while the leader's snapshot has no history, and so looks the same in both formats.
