@@ -1,7 +1,6 @@
 package keyfiles
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -56,7 +55,7 @@ func fromConsul(text io.Reader) Source {
 			if pair.Flags != 0 {
 				note(consulFlags, e.Key)
 			}
-			if cmp.Or(pair.Namespace, "default") != "default" || cmp.Or(pair.Partition, "default") != "default" {
+			if !isDefault(pair.Namespace) || !isDefault(pair.Partition) {
 				note(consulSection, e.Key)
 			}
 			return visit(&e)
@@ -67,6 +66,8 @@ func fromConsul(text io.Reader) Source {
 		return 0, in.end()
 	}}
 }
+
+func isDefault(name string) bool { return name == "" || name == "default" }
 
 // fromEtcd returns the keys in the output of etcdctl get -w json, or in a response of etcd's JSON API.
 func fromEtcd(text io.Reader) Source {
