@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -72,8 +73,12 @@ func report(t *testing.T, res simulation.Result) {
 			fmt.Fprintln(&lines, l)
 		}
 	}
-	t.Errorf("%sseed %d fails after %v: %s\nreproduce it with: go test -run 'TestSim$' -sim.seed=%d .",
-		lines.String(), res.Seed, res.Virtual, res.Failure, res.Seed)
+	test := "TestSim"
+	if strings.HasPrefix(t.Name(), "TestSimClosedCluster") {
+		test = "TestSimClosedCluster"
+	}
+	t.Errorf("%sseed %d fails after %v: %s\nreproduce it with: go test -run '%s$' -sim.seed=%d .",
+		lines.String(), res.Seed, res.Virtual, res.Failure, test, res.Seed)
 }
 
 // TestSim simulates whole clusters of the real raft loop and store; package simulation describes how. Each run follows
@@ -145,6 +150,26 @@ func TestSimKeptSeeds(t *testing.T) {
 		} else if res.Cover["slow links/leader/steady"] == 0 {
 			t.Errorf("seed %d no longer has slow links; find another one that does", seed)
 		}
+	}
+}
+
+// TestSimClosedCluster simulates clusters that await a restore. -sim.seed selects one seed.
+func TestSimClosedCluster(t *testing.T) {
+	first := max(*simSeed, 1)
+	last := cmp.Or(*simSeed, simSeeds())
+	cover := engine.Cover{}
+	for seed := first; seed <= last; seed++ {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			cryptotest.SetGlobalRandom(t, seed)
+			res := simulation.RunClosed(seed, startSimNode, nil)
+			cover.Add(res.Cover)
+			if res.Failure != "" {
+				report(t, res)
+			}
+		})
+	}
+	if missing := cover.Missing(simulation.ClosedMarkers()); last-first >= 100 && len(missing) > 0 {
+		t.Errorf("situations that did not occur: %s", strings.Join(missing, ", "))
 	}
 }
 

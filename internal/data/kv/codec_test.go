@@ -370,6 +370,7 @@ func FuzzDecodeBatch(f *testing.F) {
 	f.Add(sealed(0, 0, 0, 2, 7, 1, 0, 0, 5, 1, 0, 0))
 	f.Add(sealed(0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x7f))
 	f.Add(encode(goldenOps()))
+	f.Add(encode(goldenRestore()))
 	for _, c := range goldenOps().Commands {
 		f.Add(encode(Batch{Commands: []Command{c}}))
 	}

@@ -66,7 +66,7 @@ func (im *importer) finishRestore() error {
 	opened, preview := kv.PreviewFinish(&command)
 	isExposed := im.protected && !backupfile.ProtectsKeys(opened, c.req.Access.AlwaysAuthenticates())
 
-	const withoutTokens = "fix this and restore again; to open the cluster without the tokens, add --tokens=false (tokens=false)"
+	const withoutTokens = "fix this and restore again; to open the cluster without the tokens, set the option tokens to false"
 	switch {
 	case !im.portAcceptsTokens():
 		return staysClosed("the tokens cannot be restored: "+needClientPort, withoutTokens)
@@ -75,7 +75,7 @@ func (im *importer) finishRestore() error {
 	case isExposed && !c.opt.isOn(optAllowAnonymous):
 		return staysClosed(errs.Unprotected.Error(),
 			"restore the backup with its tokens, or restart the members with --secret-file; "+
-				"to serve the keys to everyone, add --allow-anonymous (allow_anonymous=true)")
+				"to serve the keys to everyone, add allow_anonymous=true")
 	}
 
 	if _, err := im.propose(command); err != nil {

@@ -39,6 +39,11 @@ func (h *clientHistory) check() {
 		if err := m.process.machine.Data.State.Check(); err != nil {
 			h.w.failf("the data of member %d at the end: %v", m.id, err)
 		}
+	}
+	if h.w.restores != nil { // the restore has erased the history; see restores.checkData
+		return
+	}
+	for _, m := range h.w.up() {
 		h.checkRetained(m.process)
 	}
 	for _, e := range h.events {

@@ -132,6 +132,9 @@ func (d *Disk) bootstrap(id uint64, table *membership.Table, joined bool) {
 		return
 	}
 	state := kv.NewState()
+	if d.m.w.restores != nil {
+		state = kv.NewClosedState()
+	}
 	state.SetApplied(1)
 	h := storage.SnapshotHeader{Index: 1, Term: 1, Members: table}
 	d.snaps[1] = d.encodeSnapshot(h, state)

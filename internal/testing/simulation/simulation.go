@@ -14,6 +14,7 @@
 //     writer.go replaces the log writer, which runs independently of the raft loop.
 //   - disk.go replaces package storage, and knows what a crash removes. transport.go replaces rafthttp.
 //   - clients.go has clients that write, read, watch and hold leases, and records what they were told.
+//   - closed.go has the operators who restore a cluster that was created with --await-restore.
 //   - retention.go records the events of the store, and makes the members archive and compact them.
 //   - check.go compares the records of the clients with these events, at the end of a run. Before, compare.go
 //     compares the members whenever one of them applies an entry, and invariants.go checks the invariants of raft, from
@@ -147,8 +148,13 @@ type Result struct {
 }
 
 // Run simulates a cluster. Everything that happens follows from the seed. all receives the trace; it may be nil.
-func Run(seed uint64, start Start, all io.Writer) (res Result) {
-	w := newWorld(seed, start, all)
+func Run(seed uint64, start Start, all io.Writer) Result {
+	w := newWorld(seed, start, all, false)
+	return w.runToEnd(w.simulate)
+}
+
+// runToEnd calls simulate, and turns its panic into the result.
+func (w *world) runToEnd(simulate func()) (res Result) {
 	defer func() {
 		why, excused := "", false
 		switch p := recover().(type) {
@@ -165,9 +171,9 @@ func Run(seed uint64, start Start, all io.Writer) (res Result) {
 			w.line(0, "excused", 0, 0, 0, strings.SplitN(why, "\n", 2)[0])
 			why = ""
 		}
-		res = Result{Seed: seed, Failure: why, Trace: w.trace, Cover: w.cover, Virtual: w.q.Now()}
+		res = Result{Seed: w.seed, Failure: why, Trace: w.trace, Cover: w.cover, Virtual: w.q.Now()}
 	}()
-	w.simulate()
+	simulate()
 	return res
 }
 

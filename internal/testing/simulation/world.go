@@ -48,6 +48,7 @@ type world struct {
 	tables     map[uint64]string    // index of a membership change → member table
 	newest     membership.Applied   // the last membership change that any member has applied
 	history    *clientHistory
+	restores   *restores // nil unless the cluster was created closed
 	invariants *invariants
 	guarantee
 }
@@ -60,7 +61,7 @@ func (w *world) failf(format string, a ...any) {
 	panic(failure(fmt.Sprintf(format, a...))) // panic: Run recovers it
 }
 
-func newWorld(seed uint64, start Start, all io.Writer) *world {
+func newWorld(seed uint64, start Start, all io.Writer, closed bool) *world {
 	r := engine.NewRand(seed)
 	w := &world{
 		seed:      seed,
@@ -82,6 +83,10 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 	w.trace.All = all
 	w.history = newClientHistory(w, r.Fork())
 	w.versions = r.Fork()
+	if closed {
+		w.restores = &restores{w: w, rand: r.Fork()}
+		w.prof.versions = false // the cluster has the newest level from the start
+	}
 	w.invariants = newInvariants(w)
 	w.net.Drop = w.prof.drop
 	w.net.Duplicate = w.prof.duplicate
@@ -235,17 +240,22 @@ func (w *world) phase() string {
 	return "steady"
 }
 
-// simulate runs all phases.
-func (w *world) simulate() {
+// runFaultyPhase starts the members and the clients, and runs until the cluster has had time to recover from its faults.
+func (w *world) runFaultyPhase(startClients func()) {
 	for _, m := range w.members {
 		w.q.After(w.faults.Between(0, 300*ms), func() { w.restart(m) })
 	}
-	w.history.begin()
+	startClients()
 	w.q.After(100*ms, w.injectFaults)
 	w.runUntil(w.prof.faulty)
 	w.heal()
 	w.runUntil(w.q.Now() + healthyFor)
 	w.majorityLost = w.lacksMajority()
+}
+
+// simulate runs all phases.
+func (w *world) simulate() {
+	w.runFaultyPhase(w.history.begin)
 	if !w.majorityLost {
 		w.history.checkExpired()
 		w.stallAllDisks()
@@ -268,6 +278,9 @@ func (w *world) runUntil(t time.Duration) {
 func (w *world) afterApply(p *process) {
 	w.history.recordEvents(p)
 	w.history.checkLeases(p)
+	if w.restores != nil {
+		w.restores.checkData(p)
+	}
 	// A new member is started as soon as any process has it in its member table.
 	table := p.table()
 	for _, m := range table.Members {
