@@ -46,6 +46,10 @@ func (c *Client) Login(ctx context.Context, user, password string) (token string
 		e.Hint = "check both; etcdctl user passwd sets a new password"
 	case strings.Contains(e.Detail, "too many requests to log in"):
 		e.Hint = "check the member's log for a client that keeps sending a wrong password"
+	case strings.Contains(e.Detail, "waiting for a restore"):
+		e.Code = api.CodeAwaitingRestore
+		e.Detail = "the cluster is waiting for a restore, and has no users yet"
+		e.Hint = "retry later; an operator opens the cluster with pontoon restore"
 	case e.Code == api.CodePathNotFound:
 		e.Detail = "this port does not accept passwords"
 		e.Hint = "use etcd's client URL, or a token"

@@ -102,6 +102,9 @@ func applyLog(c *cobra.Command, m *join.StoppedMember) error {
 	switch {
 	case err != nil:
 		return err
+	case m.State.AwaitsRestore():
+		return errors.New("this member's cluster was waiting for a restore, so it has at most a part of a backup; " +
+			"start the members and run pontoon restore first")
 	case status == consistency.Diverged:
 		return errors.New("this member's data differs from the majority's; " +
 			"export from whichever other member has the newest log")

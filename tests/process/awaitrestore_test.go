@@ -261,6 +261,11 @@ func TestProcessAwaitRestoreOnlyAtCreation(t *testing.T) {
 	}
 	wantClosed(t, replace())
 	s.WaitReady(3)
+	status := harness.Launch(t, s.Dir, nil, "status", "--endpoints", s.ClientURL(1))
+	status.WantExit(1)
+	if !strings.Contains(status.Stdout(), "--await-restore is not set, but set on member") {
+		t.Errorf("status does not say that the members disagree:\n%s", status.Stdout())
+	}
 
 	endpoints := "--endpoints=" + s.ClientURL(3)
 	if out := s.Output("restore", "--empty", endpoints); out != "the cluster is open, and empty\n" {
@@ -315,6 +320,18 @@ func TestProcessRestoreKeepsProtection(t *testing.T) {
 	time.Sleep(3 * time.Second) // several backups are due
 	if files, err := os.ReadDir(backups); err != nil || len(files) > 0 {
 		t.Errorf("backups of the closed cluster: %v, %v", files, err)
+	}
+
+	p.Stop()
+	harness.Launch(t, s.Dir, nil, "etcd", "export", "etcd.db", "--data-dir", s.DataDir(1)).WantFailure(1, "waiting for a restore")
+	s.Start(1)
+	p = s.Procs[1]
+
+	etcdPort := newRestoreClient(t, client.Options{Endpoints: []string{s.Members[0].EtcdURL}})
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	defer cancel()
+	if _, err := etcdPort.Login(ctx, "web", "password"); !errors.Is(err, api.CodeAwaitingRestore) || !client.IsTemporary(err) {
+		t.Errorf("a login before the restore: %v, want a temporary error that names the cause", err)
 	}
 
 	restore("--user", "admin:password").WantExit(0) // there is no user yet who could log in

@@ -114,7 +114,8 @@ func TestStatusValues(t *testing.T) {
 		},
 		Flags: map[string]string{
 			"election-ticks": "5", "heartbeat": "100ms", "history-bytes": "32MiB",
-			"listen-etcd": "", "listen-health": "", "max-level": "not set", "max-value-bytes": "1MiB",
+			"await-restore": "not set",
+			"listen-etcd":   "", "listen-health": "", "max-level": "not set", "max-value-bytes": "1MiB",
 		},
 		DiskFreeBytes: 9000, SyncSeconds: 0.25, LeaderPriority: 50, Version: "v", CommitStalled: true,
 		History:     api.HistoryStatus{Bytes: r.o.Data.State.History().Bytes()},
