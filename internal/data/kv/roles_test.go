@@ -82,14 +82,17 @@ func TestRolesAreLookedUpOnce(t *testing.T) {
 // A change of rights takes effect at once in its own state, and never in a clone, whichever is asked first.
 func TestChangeOfRolesStaysInItsState(t *testing.T) {
 	for name, change := range map[string]AuthChange{
-		"revoke the permission": {Op: RevokePermission, Role: "team1", Grant: Grant{Prefix: "3/"}},
+		"revoke the permission": {Op: RevokePermission, Role: "team1", Grant: Grant{Prefix: "1/"}},
 		"revoke the role":       {Op: RevokeRole, User: "app", Role: "team1"},
 		"delete the role":       {Op: DeleteRole, Role: "team1"},
 	} {
 		for _, asksCloneFirst := range []bool{false, true} {
-			s, put := withPermissions(t, 4, 2)
+			s, put := withPermissions(t, 2, 2) // a role loses its only permission
 			clone := s.Clone()
 			apply(t, s, Command{Op: OpAuth, Auth: &change})
+			if err := s.Check(); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
 			if asksCloneFirst && !clone.Allowed(put) {
 				t.Errorf("%s: the clone has lost the right", name)
 			}

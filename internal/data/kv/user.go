@@ -189,10 +189,40 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	return Result{Revision: s.revision}
 }
 
-// HasUncheckedPassword reports whether a user's password comes from etcd, and has not been used since. While the state
-// does not require tokens, that etcd had authentication disabled: it accepted no password, so this one may be weak or
-// long forgotten.
-func (t *Token) HasUncheckedPassword() bool { return t.Salt != "" && t.Hash == [32]byte{} }
+// Checks says whether a cluster checks passwords.
+type Checks uint8
+
+const (
+	// ChecksNone means that the cluster serves clients without credentials.
+	ChecksNone Checks = iota
+	// ChecksOwn means that the cluster has a secret, but its state does not require tokens. It checks the passwords that
+	// were set in Pontoon, but not those of an etcd cluster, which must have had authentication disabled.
+	ChecksOwn
+	// ChecksAll means that the state requires tokens.
+	ChecksAll
+)
+
+// PasswordNeverChecked reports whether the user has a password that its cluster has never accepted. Such a password may
+// be weak or long forgotten, so it must not become valid as a side effect of securing, restoring or exporting the data.
+func (t *Token) PasswordNeverChecked(cluster Checks) bool {
+	isFromEtcd := t.Hash == [32]byte{} // the first login adds the hash
+	switch {
+	case t.Salt == "", cluster == ChecksAll:
+		return false
+	case cluster == ChecksOwn:
+		return isFromEtcd
+	}
+	return true
+}
+
+// ChecksIf returns the checks of a cluster that may have a secret, given whether its state requires tokens. A state
+// cannot tell whether the members have a secret.
+func ChecksIf(needsToken bool) Checks {
+	if needsToken {
+		return ChecksAll
+	}
+	return ChecksOwn
+}
 
 // DropPassword leaves a user without a password.
 func (t *Token) DropPassword() {
@@ -206,7 +236,7 @@ func (t *Token) DropPassword() {
 func (s *State) requireTokens(c *Command) {
 	if c.Revised && !s.tokens.required {
 		for _, t := range s.tokens.all() {
-			if t.HasUncheckedPassword() {
+			if t.PasswordNeverChecked(ChecksOwn) {
 				t.DropPassword()
 				s.tokens.replace(t) // always fits, because the size stays the same
 			}
@@ -330,6 +360,9 @@ func (s *State) changeRole(a *AuthChange) Refusal {
 		others = append(others, a.Grant)
 		slices.SortStableFunc(others, func(a, b Grant) int { return cmp.Compare(a.Prefix, b.Prefix) })
 	}
-	role.Rights.Grants = others
+	role.Rights.Grants = nil // not an empty list, so that the role equals its copy from a snapshot
+	if len(others) > 0 {
+		role.Rights.Grants = others
+	}
 	return s.tokens.replace(role)
 }

@@ -217,3 +217,22 @@ func TestRestoreDropsUncheckedPasswords(t *testing.T) {
 		}
 	}
 }
+
+// A password that was set while the cluster was open works once the cluster has a secret, so a restore must keep it.
+func TestRestoreKeepsPasswordsThatASecretAccepts(t *testing.T) {
+	for _, hadSecret := range []bool{false, true} {
+		source := newOpenStore(t)
+		if hadSecret {
+			source = newTokenStore(t, true)
+		}
+		source.changeAuth(kv.AuthChange{Op: kv.AddUser, User: "u", Salt: "salt", Hash: [32]byte{1}, Bcrypt: "hash"})
+		source.do(put("k", "v"))
+		backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
+
+		s := newTokenStore(t, true)
+		result := s.as(t, "root", 200, "POST /v1/kv?restore&tokens", backup)
+		if user, _ := s.Token("u"); (user.Bcrypt != "") != hadSecret {
+			t.Errorf("from a cluster with a secret: %v; the restore returned %s and created %+v", hadSecret, result, user)
+		}
+	}
+}

@@ -76,19 +76,29 @@ func (im *importer) addToken(e *backupfile.Line) error {
 		im.tokens.Omitted = append(im.tokens.Omitted, api.OmittedToken{Name: t.Name, Reason: reason})
 		return nil
 	}
-	if t.Disabled && t.Salt != "" && im.checksPasswords() { // the backup's cluster did not, so it may be weak or forgotten
-		t.DropPassword()
-		im.tokens.NoPassword = append(im.tokens.NoPassword, t.Name)
-	}
 	im.saved = append(im.saved, t)
 	im.tokens.Names = append(im.tokens.Names, t.Name)
 	return nil
 }
 
-// checksPasswords reports whether users can log in to this cluster.
-func (im *importer) checksPasswords() bool {
+// dropUncheckedPasswords keeps this cluster from accepting passwords that the backup's cluster never did. It must follow
+// the entries, because only they show whether that cluster had a secret.
+func (im *importer) dropUncheckedPasswords() {
 	who := im.c.req.Access
-	return who.Root != nil || who.Tokens.NeedsToken()
+	if who.Root == nil && !who.Tokens.NeedsToken() { // users cannot log in
+		return
+	}
+	for i := range im.saved {
+		t := &im.saved[i]
+		source := kv.ChecksIf(!t.Disabled)
+		if t.Disabled && !im.protected {
+			source = kv.ChecksNone
+		}
+		if t.PasswordNeverChecked(source) {
+			t.DropPassword()
+			im.tokens.NoPassword = append(im.tokens.NoPassword, t.Name)
+		}
+	}
 }
 
 // reasonToOmit returns why a token must not be restored, or "". Only a client that may list the tokens learns which
@@ -151,6 +161,7 @@ func (im *importer) restoreTokens() error {
 		im.done.Tokens = done
 		return nil
 	}
+	im.dropUncheckedPasswords()
 	res, err := im.propose(im.tokenCommand())
 	switch {
 	case res.Refused == kv.RefusedCondition:
