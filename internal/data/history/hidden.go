@@ -7,11 +7,24 @@ import "sort"
 // clients that may write all keys may see them.
 func (h History) Hidden() int64 { return h.oldest }
 
-// WithoutHidden returns the history as if the revisions up to Hidden had been dropped.
-func (h History) WithoutHidden() History {
-	h.compacted = max(h.compacted, h.oldest)
-	marks := h.timeline.marks
-	later := sort.Search(len(marks), func(i int) bool { return marks[i].revision > h.compacted })
-	h.timeline.marks = marks[max(later-1, 0):]
+// Visible returns the history as if the revisions up to Hidden had been dropped, unless showHidden is set.
+func (h History) Visible(showHidden bool) History {
+	if !showHidden {
+		h.hide()
+	}
 	return h
+}
+
+// WithoutHidden is History.Visible for a recorder. The result must only be read.
+func (r *Recorder) WithoutHidden() Recorder {
+	c := Recorder{contents: r.contents}
+	c.hide()
+	return c
+}
+
+func (c *contents) hide() {
+	c.compacted = max(c.compacted, c.oldest)
+	marks := c.timeline.marks
+	later := sort.Search(len(marks), func(i int) bool { return marks[i].revision > c.compacted })
+	c.timeline.marks = marks[max(later-1, 0):]
 }

@@ -23,7 +23,7 @@ type Match struct {
 	Delete      bool  // also delete the keys that the source lacks
 	SkipFolders bool  // the source's folders are not created, but those that exist are not deleted either
 	IfRevision  int64 // unless it is zero, no key without a lease may have changed since
-	Restricted  bool  // errors must not reveal the hidden history; see history.History.Hidden
+	ShowHidden  bool  // errors may name keys from the hidden history; see history.History.Hidden
 	DryRun      bool  // keys with a lease are listed as changes, instead of being refused
 
 	// Review, unless it is zero, is an alternative to IfRevision. Plan then fails unless it finds the reviewed changes or
@@ -221,7 +221,7 @@ func (m *Match) checkRevision(s *kv.State, since int64) error {
 	case key == "":
 		failure.Detail = fmt.Sprintf("cannot tell what has changed since revision %d, because the history only reaches "+
 			"back to revision %d", since, s.History().Compacted())
-	case m.Restricted && revision <= s.History().Hidden():
+	case !m.ShowHidden && revision <= s.History().Hidden():
 		failure.Detail = fmt.Sprintf("a key under %s was changed after revision %d", errs.Quote(m.Prefix), since)
 	default:
 		failure.Detail = fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, since)

@@ -54,7 +54,7 @@ func (c *Call) serveApply() error {
 		Delete:        c.opt.isOn(optDelete),
 		SkipFolders:   c.opt.isOn(optSkipFolders),
 		IfRevision:    c.opt.ifRevision,
-		Restricted:    c.req.Restricted(),
+		ShowHidden:    c.req.SeesHidden(),
 		DryRun:        c.opt.isOn(optDryRun),
 		Review:        c.opt.guard,
 		InstanceIDs:   c.api.backend.InstanceIDs(),
@@ -78,11 +78,11 @@ func (c *Call) serveApply() error {
 	})
 }
 
-// current returns a clone of the current state.
+// current returns a clone of the current state. The guard must notice hidden changes too; undo.Match does not name them.
 func (a *applyCall) current() (view *kv.View, err error) {
 	a.renewDeadline()
 	err = a.c.req.Read(func(ctx context.Context) error {
-		return a.c.api.backend.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+		return a.c.api.backend.Read(ctx, frontend.ReadOptions{ShowHidden: true}, true, func(v *kv.View) error {
 			view = v
 			return nil
 		})

@@ -39,7 +39,7 @@ func (c *Call) authorize() error {
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
-	c.read.Restricted = c.req.Restricted()
+	c.read.ShowHidden = c.req.SeesHidden()
 	if c.onEtcdPort {
 		if err := c.checkEtcdPortRights(); err != nil {
 			return err

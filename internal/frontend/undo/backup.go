@@ -62,7 +62,7 @@ func (u *Finder) fromBackup(
 	if errors.Is(err, errNoBackup) {
 		failure := BeyondHistory(h)
 		failure.Detail += "; " + err.Error()
-		if h.Hidden() > 0 && u.Request.Restricted() {
+		if h.Hidden() > 0 && !u.Request.SeesHidden() {
 			failure.Detail += fmt.Sprintf(" that this client may use: the revisions before %d were compacted or erased, "+
 				"so they need the right to write all keys", h.Hidden())
 		}
@@ -130,7 +130,7 @@ func (u *Finder) WarnOfLaterValues() {
 }
 
 func (u *Finder) findLaterValues(ctx context.Context) (bool, error) {
-	o := frontend.ReadOptions{Stale: true, Restricted: u.Request.Restricted()}
+	o := frontend.ReadOptions{Stale: true, ShowHidden: u.Request.SeesHidden()}
 	h, err := u.Store.History(ctx, o) // h is at least as new as the base
 	if err != nil {
 		return false, err
@@ -165,7 +165,7 @@ func (u *Finder) findBackup(
 	}
 
 	for _, b := range slices.Backward(all) {
-		isHidden := b.Revision < h.Hidden() && u.Request.Restricted()
+		isHidden := b.Revision < h.Hidden() && !u.Request.SeesHidden()
 		if isHidden || !suitable(b) {
 			continue
 		}

@@ -56,16 +56,13 @@ type Query struct {
 func (u *Finder) Prepare() (planning.Source, error) {
 	var state *kv.State
 	err := u.Request.Read(func(ctx context.Context) error {
-		return u.Store.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+		return u.Store.Read(ctx, frontend.ReadOptions{ShowHidden: u.Request.SeesHidden()}, true, func(v *kv.View) error {
 			state = v.State() // a clone
 			return nil
 		})
 	})
 	if err != nil {
 		return nil, err
-	}
-	if u.Request.Restricted() {
-		state.DropHidden()
 	}
 	base, err := u.view(state, u.BaseRevision)
 	if err != nil {

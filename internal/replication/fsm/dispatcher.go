@@ -94,11 +94,12 @@ func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, his
 			d.shared.SignalChanges() // the state machine has not seen this watcher
 		}
 
+		start = start.Visible(f.ShowHidden)
 		if !initial {
 			return watcher, start, nil, nil
 		}
-		view, err := state.View(0)
-		return watcher, start, view, err
+		view, _ := state.View(0) // the current revision always exists
+		return watcher, start, view.Visible(f.ShowHidden), nil
 	}
 }
 
