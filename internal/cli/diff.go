@@ -40,6 +40,10 @@ func (m *match) diff() error {
 		return err
 	}
 
+	if plan.Guard == "" {
+		m.warn("this member has not been upgraded, so --if-revision cannot detect a change of the source")
+	}
+
 	var b strings.Builder
 	if m.options.KeysOnly {
 		b.WriteString(listChanges(plan.Changes))

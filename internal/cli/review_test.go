@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"strings"
@@ -129,6 +132,19 @@ func TestRollbackNeedsRightsForAllKeys(t *testing.T) {
 	narrow := " --token " + token.FindString(u.exits(0, "token create narrow --write p/host"+admin))
 	u.exits(1, rollback+narrow)
 	u.run("get p/host"+admin, "^db2 ")
+}
+
+// A backup would bring back only the missing keys.
+func TestRollbackUsesNoBackup(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet {
+			t.Errorf("unexpected %s %s", r.Method, r.URL)
+		}
+		fmt.Fprint(w, `{"revision":3,"backup":{"lost_until_revision":3},"create":{"count":1}}`)
+	}))
+	defer server.Close()
+	user{t, server.URL}.run("undo --change 4 --prefix p/ --whole --yes", "not be whole: the history")
 }
 
 func TestUndoInPipeline(t *testing.T) {
