@@ -79,7 +79,7 @@ func followRunbook(t *testing.T, lost []int) {
 	s.Kill(1, 2, 3)
 	s.replace(1, 2, 3)
 	const read = `command curl -s --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting`
-	s.do(read + " # → …awaiting_restore…")
+	s.do(read + " # → Awaiting a restore…")
 	s.follow("backups", "Restore from a backup")
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 	s.do(`etcdctl --endpoints https://10.0.0.3:2379 --cacert ca.pem --user root:$(pontoon token) get --prefix from/ ` +
