@@ -118,6 +118,6 @@ func TestConsoleAddsMemberAfterRefusal(t *testing.T) {
 	b.waitForText("#ask", "Not applied")
 	b.fill("#peer", " http://127.0.0.1:1 ")
 	b.click("#ask button", "Add")
-	b.waitForText("#ask", "not shown again")
+	b.waitForText("#ask", "--join")
 	b.wantNoText("Not applied")
 }

@@ -234,3 +234,15 @@ func TestDemoStopsOneMember(t *testing.T) {
 		t.Errorf("members %v are stopped, want one", st.Stopped)
 	}
 }
+
+// A tab without the demo's secret stops asking for its state.
+func TestDemoSecondTab(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	b := newTab(t, 1280, 800, slowLink)
+	b.open(startDemo(t).URL)
+	b.waitForText("#demo", "open the address that pontoon demo printed")
+	b.hold("/demo/state")
+	b.waitForUpdates()
+	b.want("held.length === 0")
+}

@@ -17,6 +17,7 @@ func TestConsoleLateVote(t *testing.T) {
 	b.waitFor("dropped > 0") // no earlier request for this status is still pending
 	b.eval(`fetch('/v1/leader', {method: 'POST', body: '{"to":1}'}), true`)
 	b.waitForText("#election", "Member 1 is the leader in term 8")
+	b.waitForText("#election li:first-child", "Member 2 was the leader in term 7")
 	b.waitFor(`document.querySelector('#election .boxes').ariaLabel === 'votes of 1, 2'`)
 
 	b.eval("window.fetch = direct, true")

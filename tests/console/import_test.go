@@ -5,8 +5,11 @@ package console
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
+
+	"github.com/chromedp/chromedp"
 
 	"pontoon/tests/internal/harness"
 )
@@ -63,7 +66,8 @@ func TestConsoleImport(t *testing.T) {
 	member.Put("app/empty", "newer")
 
 	b.preview("window.download")
-	b.waitForText("#undo-plan", "Overwrite 1 key. Skip 1 key with a lease")
+	b.waitForText("#undo-plan", "Overwrite 1 key. Create")
+	b.waitForText("#undo-plan", "Skip 1 key with a lease")
 	b.checkLegible()
 	member.Get("app/empty", "newer")
 	b.click("#ask button", "Import")
@@ -163,4 +167,41 @@ func TestConsoleImportWithoutRights(t *testing.T) {
 	b.preview(exportOf(`{"key":"other","value":"v"}`))
 	b.waitForText("#ask", "Nothing was imported: the token web lacks the right")
 	b.wantNoText("must be a complete export")
+}
+
+// An import sends the file as it was previewed. A file that is empty or cannot be read is not blamed on the member.
+func TestConsoleImportFromDisk(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	dir := t.TempDir()
+	b := newTab(t, 1280, 800)
+	b.open(member.URL)
+	selectFile := func(content string) string {
+		path := harness.WriteFile(t, dir, "keys.ndjson", content)
+		b.click("#import", "Import")
+		b.waitForText("#ask", "Select an export")
+		b.do(chromedp.SetUploadFiles("#ask input", []string{path}))
+		return path
+	}
+	const export = `{"key":"k","value":"previewed"}` + "\n" + `{"end":true,"items":1,"revision":1}`
+
+	selectFile("")
+	b.click("#ask button", "Preview")
+	b.waitForText("#ask", "the file is empty")
+	b.click("#ask button", "Close")
+
+	path := selectFile(export)
+	b.waitFor("document.querySelector('#ask input').files[0].size")
+	harness.Must(t, os.Remove(path))
+	b.click("#ask button", "Preview")
+	b.waitForText("#ask", "could not read the file")
+	b.click("#ask button", "Close")
+
+	selectFile(export)
+	b.click("#ask button", "Preview")
+	b.waitForText("#undo-plan", "previewed")
+	harness.Must(t, os.Remove(path))
+	b.click("#ask button", "Import")
+	b.waitForText("#undone", "Imported 1 key")
+	member.Get("k", "previewed")
 }

@@ -70,8 +70,8 @@ func TestConsoleRevokedToken(t *testing.T) {
 
 	admin.Want(http.StatusNoContent, "DELETE", "/v1/tokens/first", "")
 	b.waitForText("#token-error", "This token does not work")
-	b.wantNoText("old secret")
-	b.wantNoText("new secret")
+	b.wantNoData("old secret")
+	b.wantNoData("new secret")
 	b.logIn(admin.CreateToken("second", allKeys))
 	b.click("#value button", "Continue editing")
 	b.waitFor("document.querySelector('#edit-value').value === 'typed' && sessionStorage.length === 1")

@@ -120,7 +120,7 @@ func TestConsoleRecentRights(t *testing.T) {
 		token := admin.CreateToken(access, `{"prefix":"config/","access":"read"},{"prefix":"flags/","access":"`+access+`"}`)
 		b := newTab(t, 1280, 800, useToken(token))
 		b.open(member.URL)
-		b.waitFor("[...document.querySelectorAll('#actions a')].map(e => e.innerText).join() === 'flags/key,config/key'")
+		b.waitFor("[...document.querySelectorAll('#actions .key')].map(e => e.innerText).join() === 'flags/key,config/key'")
 		b.waitFor("[...document.querySelectorAll('#actions button:not([hidden])')].map(e => e.ariaLabel).join() === " +
 			quote(buttons))
 	}

@@ -347,3 +347,16 @@ func TestConsoleUndoExactRow(t *testing.T) {
 	b.click("#undone button", "Dismiss")
 	b.waitFor("!document.querySelector('#undone').checkVisibility()")
 }
+
+// If a key has been given an expiry by mistake, Undo says how to remove it.
+func TestConsoleUndoExpiry(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("k", "v")
+	member.Want(http.StatusNoContent, "PUT", "/v1/kv/k?ttl=1h", "v")
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#keys/k")
+	b.click("#undo", "Undo changes")
+	b.waitForText("#undo-plan", "remove its expiry, open the key and edit it")
+	b.wantNoText("owner")
+}

@@ -77,7 +77,7 @@ func TestConsoleBinaryValues(t *testing.T) {
 
 	member.Put("pod", pod+"nginx:1.26\xff")
 	member.Put("pod", pod+"nginx:1.27\xff")
-	b.waitForText(".history", "Only unreadable bytes differ")
+	b.waitForText(".history", "only unreadable bytes differ")
 	b.waitForText(".history ins", "nginx:1.27")
 	b.click(".formats label", "Hex")
 	b.waitForText("#content", "6b 38 73 00")
@@ -97,21 +97,27 @@ func TestConsoleDifferences(t *testing.T) {
 	b.waitFor("window.diff")
 	for _, row := range []struct{ before, after, want string }{ // the values are JavaScript expressions
 		{`'{"a":1}'`, `'{ "a" : 1 }'`, "Only the formatting differs"},
-		{`'{"a":1}'`, `'{"a":1,"b":2}'`, `"b": 2`},
-		{`'{"a":1,"b":2}'`, `'{\n  "a": 1\n  "b": 2\n}'`, `"a": 1,|"a": 1`},
-		{`'{"a":"x","b":2}'`, `'{\n  "a": "x,\n  "b": 2\n}'`, `"a": "x",|"a": "x,`},
-		{`'{"a":1}'`, `'one, two'`, `{"a":1}|one, two`},
-		{`'a\n' + 'x\n'.repeat(5e4) + 'b'`, `'c\n' + 'x\n'.repeat(5e4) + 'd'`, "a|c|b|d"},
+		{`'{"a":1}'`, `'{"a":1,"b":2}'`, `{|  "a": 1|+  "b": 2|}`},
+		{`'{"a":1,"b":2}'`, `'{\n  "a": 1\n  "b": 2\n}'`, `{|-"a": 1,|+"a": 1|"b": 2|}`},
+		{`'{"a":"x","b":2}'`, `'{\n  "a": "x,\n  "b": 2\n}'`, `{|-"a": "x",|+"a": "x,|"b": 2|}`},
+		{`'{"a":1}'`, `'one, two'`, `-{"a":1}|+one, two`},
+		{`'a\n' + 'x\n'.repeat(5e4) + 'b'`, `'c\n' + 'x\n'.repeat(5e4) + 'd'`, "-a|+c|x|x|x|⋯|x|x|x|-b|+d"},
+		{`'a:\n 0\nb:\n 1\n 2\n 3\n 4\n on'`, `'a:\n 0\nb:\n 1\n 2\n 3\n 4\n off'`, "⋯|b:|⋯| 2| 3| 4|- on|+ off"},
+		{`'a b\r'`, `'a\u00a0b'`, `-a b\u{d}|+a\u{a0}b`},
 		{`'\0abc'`, `'\0abc'`, "Written again with the same value"},
-		{`'abc\0'.repeat(1e3) + 'old'`, `'abc\0'.repeat(1e3) + 'new'`, "old|new"},
-		{`'abc\0'.repeat(1e5)`, `'abc\0'.repeat(2e5)`, "Only the strings in the first 64 KiB are compared"},
+		{`'abc\0'.repeat(1e3) + 'old'`, `'abc\0'.repeat(1e3) + 'new'`,
+			"⋯|abc|abc|abc|-old|+new|Binary: only the readable strings are shown"},
+		{`'abc\0'.repeat(1e5)`, `'abc\0'.repeat(2e5)`, "Binary: only the strings in the first 64 KiB are compared"},
 	} {
-		js := fmt.Sprintf("diff({value: %s}, {value: %s}).map(e => e.textContent).join('|')", row.before, row.after)
+		js := fmt.Sprintf("diff({value: %s}, {value: %s})"+
+			".map(e => ({DEL: '-', INS: '+'}[e.tagName] ?? '') + e.textContent).join('|')", row.before, row.after)
 		if got := b.eval(js); got != row.want {
 			t.Errorf("%s to %s: got %q, want %q", row.before, row.after, got, row.want)
 		}
 	}
 	b.want(`diff(null, {value: '\0'})[0].textContent === 'binary, 1 B'`)
+	b.want(`diff(...['old', 'new'].map(word => ({value: 'x'.repeat(999) + word + 'x'.repeat(999)})))
+		.map(e => e.querySelector('mark').textContent + e.textContent.length).join() === 'old2001,new2001'`)
 }
 
 // A long list of differences shows both kinds of lines, and can be expanded. The JSON tab copies the stored text.
@@ -150,7 +156,8 @@ func TestConsoleShortestDifferences(t *testing.T) {
 		for (const a of texts) {
 			for (const b of texts) {
 				const changes = changedLines(a, b);
-				const kind = isAdded => changes.filter(change => change.isAdded === isAdded).map(change => change.text);
+				const kind = isAdded => changes.filter(change => change.isAdded === isAdded)
+					.map(change => (isAdded ? b : a)[change.index]);
 				const addsUp = [...a, ...kind(true)].sort().join() === [...b, ...kind(false)].sort().join();
 				if (!addsUp || changes.length !== a.length + b.length - 2 * common(a, b)) return a + ' to ' + b;
 			}

@@ -3,6 +3,7 @@
 
 import {keyText, plural, query, toKey} from './lib.js';
 import {longRead} from './longread.js';
+import {mayWrite, mayWriteSome} from './rights.js';
 import {formatTime} from './times.js';
 
 // listActions returns the response of GET /v1/changes, or null if it is no longer wanted. The items are sorted by
@@ -11,6 +12,28 @@ export async function listActions(options, isWanted) {
   const list = await longRead(`/v1/changes?${query(options)}`, isWanted);
   list?.items.sort((a, b) => b.first_revision - a.first_revision);
   return list;
+}
+
+// changeLink returns the address of the change that a query for /v1/undo selects, such as #changes/17-42?prefix=app.
+export function changeLink(request) {
+  const options = request.split('&');
+  const revisions = options.find(option => option.startsWith('change=')).slice('change='.length);
+  const filter = options.filter(isFilter).join('&');
+  return filter ? `#changes/${revisions}?${filter}` : `#changes/${revisions}`;
+}
+
+// requestOfLink is the inverse of changeLink. It returns '' for other addresses.
+export function requestOfLink(link) {
+  const [, revisions, filter = ''] = link.match(/^#changes\/(\d+(?:-\d+)?)(?:\?([^#]*))?$/) ?? [];
+  return revisions ? [`change=${revisions}`, ...filter.split('&').filter(isFilter)].join('&') : '';
+}
+
+// isFilter reports whether an option only selects keys. A link from someone else must not add other options to an undo.
+const isFilter = option => /^(key|prefix|match|events)=/.test(option);
+
+// mayUndo reports whether an action can be undone, and the token may write some of its keys.
+export function mayUndo({undo, key, prefix = ''}) {
+  return !!undo && (key ? mayWrite(toKey(key)) : mayWriteSome(toKey(prefix)));
 }
 
 // revisionsOf returns the revisions of an action or of an undo's result: 17, or 17-42 for a series.

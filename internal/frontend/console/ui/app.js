@@ -1,6 +1,7 @@
 // The frame of the page: its views, the keyboard shortcuts, and the loop that updates everything.
 
 import './guards.js';
+import {drawChange} from './changeview.js';
 import {latestWriteRate, takeSample} from './charts.js';
 import {drawCluster} from './cluster.js';
 import {confirmLeaving, drawNewKeyButton, newKey} from './editor.js';
@@ -12,13 +13,12 @@ import {openHelp} from './help.js';
 import {importKeys} from './import.js';
 import {$, currentMember, explainError, isSilent, keyOfPath, setText, sleep} from './lib.js';
 import {loadTree, pollWhileBusy} from './loading.js';
-import {isLocked, lock, showLoginForm} from './login.js';
+import {dropIgnoredToken, isLocked, lock, showLoginForm} from './login.js';
 import {interruptLongRead} from './longread.js';
 import {
-  addresses,
+  isMemberTableOutdated,
   loadMemberTable,
   memberName,
-  members,
   pollMembers,
   removedIDs,
   summarizeCluster,
@@ -28,7 +28,7 @@ import {onListClick, onListKeyDown} from './navigation.js';
 import {attempt, showFailure, showMessage} from './notice.js';
 import {updateRecent} from './recent.js';
 import {loadRights} from './rights.js';
-import {search} from './search.js';
+import {search, updateSearch} from './search.js';
 import {selection} from './selection.js';
 import {interruptWatch} from './subscription.js';
 import {drawTimes} from './times.js';
@@ -46,7 +46,8 @@ const isOpen = view => !$(`${view}-view`).hidden;
 
 // ---- Views.
 
-// showView shows the view that the URL's fragment names: #keys, #keys/config/mail, #recent, #cluster or #login.
+// showView shows the view that the URL's fragment names: #keys, #keys/config/mail, #recent, #changes/17, #cluster
+// or #login.
 function showView() {
   if (isLocked()) return;
   const [view, ...pathSegments] = location.hash.slice(1).split('/');
@@ -56,7 +57,8 @@ function showView() {
   }
   const isCluster = view === 'cluster';
   const isSameView = isOpen(isCluster ? 'cluster' : 'keys');
-  const key = isCluster ? selection.key : keyOfPath(pathSegments.join('/'));
+  const path = view === 'changes' ? '' : pathSegments.join('/');
+  const key = isCluster ? selection.key : keyOfPath(path);
   $('locked').hidden = true;
   $('cluster-view').hidden = !isCluster;
   $('keys-view').hidden = isCluster;
@@ -68,7 +70,9 @@ function showView() {
   if (key !== selection.key) selectKey(key);
   else if (leavesNewKey) closeEditor();
   document.body.classList.toggle('reading', !!key || !!selection.editor);
-  document.body.classList.toggle('recent', view === 'recent'); // a narrow screen cannot fit the keys next to the list
+  // A narrow screen cannot fit the keys next to the changes.
+  document.body.classList.toggle('recent', view === 'recent' || view === 'changes');
+  drawChange();
 
   if (isCluster) {
     drawCluster();
@@ -103,7 +107,7 @@ const shortcuts = {
 };
 
 function onKeyDown(event) {
-  if (!$('locked').hidden || document.querySelector('dialog[open]')) return;
+  if (!$('locked').hidden || !$('awaiting').hidden || document.querySelector('dialog[open]')) return;
   const {key, target} = event;
   const hasControl = event.ctrlKey || event.metaKey;
   const isTyping = /INPUT|TEXTAREA|SELECT/.test(target.tagName) && target.type !== 'radio';
@@ -126,6 +130,7 @@ function onEscape(target) {
   if (!isOpen('keys')) return;
   if (target === $('search')) clearSearch();
   else if (selection.editor) closeEditor();
+  else if (!$('change').hidden) location.hash = 'recent';
   else $('list').focus();
 }
 
@@ -192,17 +197,20 @@ function draw() {
 async function update() {
   if (!currentMember.status) {
     await loadRights();
+    dropIgnoredToken();
     if (!$('locked').hidden) showView(); // the member has finally been able to check the token
   }
   if (removedIDs.has(currentMember.id)) await failOver('was removed', '/v1/status');
   if (currentMember.unavailableReason) await failOver('was unavailable', '/readyz');
   await pollMembers(isOpen('cluster'));
+  drawAwaitedRestore(!!currentMember.status.awaiting_restore);
   updateRecent(); // not awaited, because it may take a long time
   updateElection();
   await takeSample(isOpen('cluster'));
   await updateMemberList();
 
-  pollWhileBusy(latestWriteRate(), currentMember.status.revision);
+  pollWhileBusy(latestWriteRate());
+  updateSearch().catch(() => {}); // the next update tries again
   if (!loop.isTreeLoaded) {
     await loadTree();
     loop.isTreeLoaded = true;
@@ -213,14 +221,20 @@ async function update() {
 
 async function updateMemberList() {
   const isDue = Date.now() - loop.membersLoadedAtMs > memberListIntervalMs;
-  const hasNewMember = members().some(({id}) => !addresses.has(id));
   const mayBeRemoved = summarizeCluster().toleratedFailures < 0; // a removed member reaches no other one
-  if (!isDue && !hasNewMember && !mayBeRemoved) return;
+  if (!isDue && !isMemberTableOutdated() && !mayBeRemoved) return;
   loop.membersLoadedAtMs = Date.now();
   await loadMemberTable();
 }
 
+// drawAwaitedRestore replaces the views with the next step while the cluster serves nothing but a restore.
+function drawAwaitedRestore(isAwaited) {
+  $('awaiting').hidden = !isAwaited;
+}
+
 async function onUpdateError(error) {
+  drawAwaitedRestore(error.code === 'awaiting_restore');
+  if (error.code === 'awaiting_restore') return;
   const isBug = !error.silent && !error.status;
   if (isBug) reportError(error);
   if (currentMember.status) {
@@ -228,6 +242,7 @@ async function onUpdateError(error) {
       await failOver(removedIDs.has(currentMember.id) ? 'was removed' : 'stopped responding', '/v1/status');
     return;
   }
+  if (isLocked()) return;
   setText($('source'), `Retrying: ${error.message}`);
   // Without a majority, a member cannot tell a wrong token from one that it has not heard of yet.
   if (error.status >= 500 && sessionStorage.getItem('token')) {

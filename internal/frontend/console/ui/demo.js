@@ -21,12 +21,14 @@ document.querySelector('header').after(strip);
 // turns keeps the requests in order, so that an earlier state never enables the buttons during an action.
 let turns = Promise.resolve();
 let isActing = false;
+let isForbidden = false; // the demo has rejected this tab's token, so polling is pointless until the next login
 
 // request sends a request after all earlier ones, and draws the state.
 function request(method, action) {
   turns = turns.then(async () => {
     const state = await send(method, action);
     if (method === 'POST') isActing = false;
+    isForbidden = !!state.isForbidden;
     draw(state);
   });
   return turns;
@@ -41,6 +43,7 @@ function logIn() {
   turns = turns.then(async () => {
     const {token} = await send('POST', 'login', secret);
     if (token) sessionStorage.setItem('demo', token);
+    isForbidden = false;
   });
 }
 
@@ -66,7 +69,7 @@ const hasMajority = state => state.stopped.length < state.members / 2;
 
 function listMembers(ids) {
   const noun = ids.length > 1 ? 'members' : 'member';
-  return `${noun} ${ids.join(' and ')}`;
+  return `${noun} ${new Intl.ListFormat('en-GB').format(ids.map(String))}`;
 }
 
 function describe(state) {
@@ -102,7 +105,7 @@ function draw(state) {
 // run polls the demo's state whenever the page is visible.
 async function run() {
   while (true) {
-    if (!document.hidden) await request('GET', 'state');
+    if (!document.hidden && !isForbidden) await request('GET', 'state');
     await sleep(pollIntervalMs);
   }
 }

@@ -122,12 +122,17 @@ function actionButtons(actions) {
 
 // buttonClass returns the CSS class that marks an action as destructive, or as the first of the actions.
 function buttonClass(action, actions) {
-  if (/^(Delete|Remove)/.test(action)) return 'danger';
+  if (/^(Delete|Remove|Revoke)/.test(action)) return 'danger';
   return action === actions[0] ? 'main' : '';
 }
 
 // field returns an input with its label.
 export const field = (label, input) => el('label', {className: 'field'}, label, input);
+
+// showForCopying shows a dialog with an instruction, some text, and a button that copies the text.
+export function showForCopying(title, instruction, text) {
+  return ask(title, [el('p', {}, instruction), el('p', {className: 'key'}, text), copyButton(() => text)]);
+}
 
 // copyButton returns a button that copies the result of getText to the clipboard.
 export function copyButton(getText) {

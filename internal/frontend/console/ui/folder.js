@@ -5,7 +5,7 @@ import {ask, field, waitFor} from './dialog.js';
 import {el, keyText, listKeys, parentsOf, plural, query, refusal, sendRequest, setText} from './lib.js';
 import {hasLostContact} from './members.js';
 import {mayRead, mayWrite, scopes} from './rights.js';
-import {tree} from './tree.js';
+import {openPrefixes, tree} from './tree.js';
 import {undoKeys} from './undo.js';
 
 const exportTailBytes = 100; // enough for the last line of an export, which marks its end
@@ -30,11 +30,14 @@ export async function openFolderDialog(prefix) {
 export async function openExportDialog() {
   const prefixes = [...new Set([...scopes, ...parentsOf(tree.cursor).filter(mayRead)])];
   const select = el('select', {}, ...prefixes.map(prefix => el('option', {}, keyText(prefix) || 'All keys')));
+  const openIndex = prefixes.findLastIndex(prefix => openPrefixes.has(prefix) && tree.cursor.startsWith(prefix));
+  select.selectedIndex = Math.max(0, openIndex);
   const content = [field('Keys', select), el('p', {className: 'quiet'}, 'To export another folder, open it first.')];
   if (await ask('Export keys', content, 'Export')) await exportFolder(prefixes[select.selectedIndex]);
 }
 
-const exportFolder = prefix => exportKeys(prefix, `${keyText(prefix).replace(/[^\w.-]+/g, '-')}export.ndjson`);
+const exportFolder = prefix =>
+  exportKeys(prefix, `${keyText(prefix).replace(/[^\p{L}\p{M}\p{N}_.-]+/gu, '-')}export.ndjson`);
 
 // exportKeys saves all keys that start with the prefix, as one file that can be imported or restored.
 export async function exportKeys(prefix, fileName, includeTokens = false) {

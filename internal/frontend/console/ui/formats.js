@@ -1,12 +1,11 @@
 // Values as text, readable strings, JSON or hex, and the differences between two values.
 
-import {el, formatSize, narrowScreen, plural} from './lib.js';
-import {changedLines} from './linediff.js';
+import {drawLines} from './difflines.js';
+import {el, formatSize, narrowScreen} from './lib.js';
 
 const maxShownBytes = 64 << 10; // how much of a value is shown as strings or hex
 const maxSummaryLength = 90;
 const maxShownDiffLines = 12;
-const expansionFactor = 100; // how many times as many lines a click shows
 
 // bytesOf returns the first maxBytes bytes of an entry's value.
 export function bytesOf(entry, maxBytes = Infinity) {
@@ -138,50 +137,25 @@ const resemblesJSON = entry => !isBinary(entry) && /^\s*[{["]/.test(entry.value)
 // splitterFor returns one function that splits all the entries into lines, so that equal parts yield equal lines.
 // Commas are ignored only if all values are valid JSON, because a comma may be what breaks a value.
 function splitterFor(entries) {
-  if (entries.every(isJSON)) return entry => jsonLines(compactJSON(entry.value)).map(line => line.replace(/,$/, ''));
+  if (entries.every(isJSON)) return entry => indentJSON(entry.value).replaceAll(',\n', '\n').split('\n');
   if (entries.some(isJSON) && entries.every(resemblesJSON)) return entry => jsonLines(entry.value);
   return entry => (isBinary(entry) ? stringsOf(entry) : entry.value.split('\n'));
 }
 
 const note = text => el('p', {className: 'quiet'}, text);
 
-// diff returns elements that show how two versions differ. One of the versions may be null.
-export function diff(before, after) {
+// diff returns elements that show how two versions differ, at first with at most maxLines changed lines. One of the
+// versions may be null.
+export function diff(before, after, maxLines = maxShownDiffLines) {
   const isSame = before && after && before.value === after.value && before.value_b64 === after.value_b64;
   if (isSame) return [note('Written again with the same value')];
 
   const entries = [before, after].filter(Boolean);
   const split = splitterFor(entries);
-  const lines = showLines(changedLines(before ? split(before) : [], after ? split(after) : []), maxShownDiffLines);
+  const lines = drawLines(before ? split(before) : [], after ? split(after) : [], maxLines);
   const binaries = entries.filter(isBinary);
-  if (binaries.some(isLong)) return [...lines, note('Only the strings in the first 64 KiB are compared')];
-  if (lines.length) return lines;
+  if (binaries.some(isLong)) return [...lines, note('Binary: only the strings in the first 64 KiB are compared')];
+  if (lines.length) return binaries.length ? [...lines, note('Binary: only the readable strings are shown')] : lines;
   if (entries.length === 1) return [el(after ? 'ins' : 'del', {}, summarizeValue(entries[0]))];
-  return [note(binaries.length ? 'Only unreadable bytes differ' : 'Only the formatting differs')];
-}
-
-// showLines returns elements for at most limit of the changed lines, and a button that shows more. Removed and added
-// lines share the limit, so that a long block of one kind does not hide the other.
-function showLines(lines, limit) {
-  const addedCount = lines.filter(line => line.isAdded).length;
-  const room = {del: Math.min(lines.length - addedCount, Math.max(limit / 2, limit - addedCount))};
-  room.ins = limit - room.del;
-
-  const elements = [];
-  for (const {text, isAdded} of lines) {
-    const tag = isAdded ? 'ins' : 'del';
-    if (room[tag] === 0) continue;
-    room[tag]--;
-    elements.push(el(tag, {}, text));
-  }
-  if (elements.length === lines.length) return elements;
-
-  const moreCount = Math.min(lines.length, limit * expansionFactor) - elements.length;
-  const button = el('button', {type: 'button', className: 'plain'}, `Show ${plural(moreCount, 'more line')}`);
-  button.onclick = () => {
-    for (const element of elements) element.remove();
-    for (const element of showLines(lines, limit * expansionFactor)) button.before(element);
-    button.remove();
-  };
-  return [...elements, button];
+  return [note(binaries.length ? 'Binary: only unreadable bytes differ' : 'Only the formatting differs')];
 }

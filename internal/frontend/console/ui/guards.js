@@ -17,7 +17,7 @@ addEventListener('keydown', event => event.repeat && event.key === 'Enter' && ig
 // keyboard user has to start again at the top. Here, it moves to the element's region instead.
 
 const regionSelector = '[tabindex="-1"]:not(button), dialog';
-const fallbackIDs = ['list', 'value', 'recent', 'new-key', 'cluster-view', 'token'];
+const fallbackIDs = ['list', 'value', 'change', 'recent', 'new-key', 'cluster-view', 'token'];
 
 /** @type {HTMLElement | null} */
 let focused = null;

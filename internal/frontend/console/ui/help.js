@@ -1,7 +1,7 @@
 // The help: keyboard shortcuts, and a client program for each of several languages, with the addresses of this cluster.
 
 import {copyButton} from './dialog.js';
-import {$, curlExample, currentMember, el, getJSON, keyText, memberURL, setText} from './lib.js';
+import {$, curlExample, currentMember, decodeKey, el, getJSON, memberURL, setText} from './lib.js';
 import {clientURLs} from './members.js';
 import {describeToken, exampleKey} from './rights.js';
 
@@ -37,6 +37,6 @@ function drawLanguages({endpoints, programs}) {
 
 function describeHowToRun(program) {
   const environment = usesTLS ? 'PONTOON_CA=ca.pem ' : '';
-  const command = `${environment}${program.run} get ${keyText(exampleKey())}`;
+  const command = `${environment}${program.run} get ${decodeKey(exampleKey())}`;
   return `Save it as ${program.file}, check its first lines for requirements, and run it: ${command}`;
 }

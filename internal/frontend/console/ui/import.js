@@ -2,30 +2,59 @@
 // verifies the whole file while it makes the plan, and the history stays intact.
 
 import {ask, field, waitFor} from './dialog.js';
-import {describeError, el, getJSON, plural, warning} from './lib.js';
+import {describeError, el, getJSON, plural, query, warning} from './lib.js';
+import {interruptLongRead, longRead} from './longread.js';
 import {changesKeys, describeEffects} from './plan.js';
 import {applyPlan, showResult} from './undo.js';
 
 const request = 'restore=true&match=*&overwrite=true';
 const badFileStatuses = [400, 413]; // other errors are about the cluster or the token
 
-// importKeys asks for a file, shows its plan, and applies the plan if the user confirms it.
+// importKeys asks for a file, shows its plan, and applies the plan if the user confirms it. If a key has changed by
+// then, it shows a new plan.
 export async function importKeys() {
-  const file = await askForFile();
+  const selected = await askForFile();
+  const file = selected && (await copyOf(selected));
   if (!file) return;
-  const title = `Import ${file.name}`;
-  const plan = await loadPlan(title, file);
-  if (!plan || !(await confirmPlan(title, plan))) return;
-  try {
-    const result = await applyPlan(`${request}&base=${plan.base}`, {body: file});
-    showResult(
-      result,
-      `Imported ${plural(result.put, 'key')} from ${file.name}.`,
-      result.put ? 'Undo this import' : '',
-    );
-  } catch (error) {
-    await ask(title, [warning(describeError(error)), el('p', {}, 'Import the file again to see what is left to do.')]);
+  let failure = '';
+  while (true) {
+    const plan = await loadPlan(file);
+    if (!plan || !(await confirmPlan(file, plan, failure))) return;
+    try {
+      const result = await applyPlan(`${request}&base=${plan.base}`, {body: file});
+      const text = `Imported ${plural(result.put, 'key')} from ${file.name}.`;
+      showResult(result, text, result.put ? 'Undo this import' : '');
+      return;
+    } catch (error) {
+      if (error.code !== 'precondition_failed') {
+        await tell(
+          file,
+          warning(describeError(error)),
+          el('p', {}, 'Import the file again to see what is left to do.'),
+        );
+        return;
+      }
+      failure = 'Not applied: a key has changed since the preview. This is the new preview.';
+    }
   }
+}
+
+const tell = (file, ...content) => ask(`Import ${file.name}`, content);
+
+// copyOf returns a copy of a file, so that the import sends what the preview has shown, even if the file changes on
+// disk. If there is nothing to copy, it tells the user why.
+async function copyOf(file) {
+  const read = () => new Response(file.stream()).blob();
+  try {
+    const content = await waitFor(`Reading ${file.name}…`, 'Nothing is written in this step.', read);
+    if (content?.size !== 0) return content && new File([content], file.name);
+    await tell(file, warning('Nothing was imported: the file is empty.'));
+  } catch {
+    const text =
+      'Nothing was imported: the browser could not read the file. It may have changed since you selected it.';
+    await tell(file, warning(text));
+  }
+  return null;
 }
 
 // askForFile returns the file that the user selects, or null.
@@ -40,7 +69,7 @@ async function askForFile() {
 }
 
 // loadPlan returns the plan for a file, unless the user cancels. If there is no plan, it tells the user why.
-async function loadPlan(title, file) {
+async function loadPlan(file) {
   const send = signal => getJSON(`/v1/undo?${request}&dry_run=true`, {method: 'POST', body: file, signal});
   try {
     return await waitFor(`Checking ${file.name}…`, 'Nothing is written in this step.', send);
@@ -50,18 +79,23 @@ async function loadPlan(title, file) {
       'options, use pontoon restore. To store any other file as the value of a key, use pontoon put.';
     const content = [warning(`Nothing was imported: ${error.message}.`)];
     if (badFileStatuses.includes(error.status)) content.push(el('p', {}, advice));
-    await ask(title, content);
+    await tell(file, ...content);
     return null;
   }
 }
 
-// confirmPlan shows a plan, and reports whether the user wants to apply it.
-async function confirmPlan(title, plan) {
-  const view = el('div', {id: 'undo-plan'}, ...(plan.warnings ?? []).map(warning), ...describeEffects(plan));
+// confirmPlan shows a plan below the failure of the previous one, and reports whether the user wants to apply it.
+async function confirmPlan(file, plan, failure) {
+  const load = (start, isWanted) => {
+    const path = `/v1/undo?${request}&${query({dry_run: true, base: plan.base, start})}`;
+    return longRead(path, isWanted, {method: 'POST', body: file});
+  };
+  const view = el('div', {id: 'undo-plan'}, ...(plan.warnings ?? []).map(warning), ...describeEffects(plan, load));
   const refusal = refusalOf(plan);
-  if (!refusal) return !!(await ask(title, [view], 'Import'));
-  await ask(title, [warning(refusal), view]);
-  return false;
+  const actions = refusal ? [] : ['Import'];
+  const choice = await ask(`Import ${file.name}`, [warning(failure), warning(refusal), view], ...actions);
+  interruptLongRead();
+  return !!choice;
 }
 
 // refusalOf returns the reason that the console refuses to apply a plan, or '' if there is none.

@@ -5,9 +5,12 @@ export const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 
 // ---- DOM nodes.
 
+// removedViews holds the parts of the page that login.js has removed. Late responses are drawn there, unseen.
+export const removedViews = new DocumentFragment();
+
 // $ returns the element with an ID.
 /** @type {(id: string) => HTMLElement} */
-export const $ = id => document.getElementById(id);
+export const $ = id => document.getElementById(id) ?? removedViews.getElementById(id);
 
 // el creates an element.
 export function el(tag, properties = {}, ...children) {
@@ -86,8 +89,13 @@ export function parentsOf(key) {
   return segments.map((_, i) => `${segments.slice(0, i + 1).join('/')}/`);
 }
 
-// keyText returns a key for display. Bytes that are not text are shown as \xff.
+// keyText returns a key for display. Bytes that are not text are shown as \xff, and easily missed spaces as ␣.
 export function keyText(key) {
+  return decodeKey(key).replace(/ {2,}|(?<=^|\/) | (?=\/|$)/g, spaces => '␣'.repeat(spaces.length));
+}
+
+// decodeKey is like keyText, but keeps all spaces.
+export function decodeKey(key) {
   try {
     const text = isASCII(key) ? key : new TextDecoder('utf-8', {fatal: true}).decode(keyToBytes(key));
     return text.replace(/[\0-\x1f\x7f]/g, escapeByte);

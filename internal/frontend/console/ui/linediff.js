@@ -1,7 +1,7 @@
 // The lines that differ between two texts, found with Myers' algorithm. Its cost depends mostly on the number of
 // differences, so long texts with few changes are cheap.
 
-/** @typedef {{text: string, isAdded: boolean}} Change */
+/** @typedef {{index: number, isAdded: boolean}} Change index is that of the line in its own text */
 
 // maxEdits limits the search. Beyond it, all lines from the first to the last difference count as replaced.
 const maxEdits = 1000;
@@ -21,7 +21,11 @@ export function changedLines(before, after) {
 
   const a = before.slice(head, before.length - tail);
   const b = after.slice(head, after.length - tail);
-  return fewestChanges(a, b) ?? [...a.map(text => ({text, isAdded: false})), ...b.map(text => ({text, isAdded: true}))];
+  const changes = fewestChanges(a, b) ?? [
+    ...a.map((_, index) => ({index, isAdded: false})),
+    ...b.map((_, index) => ({index, isAdded: true})),
+  ];
+  return changes.map(({index, isAdded}) => ({index: head + index, isAdded}));
 }
 
 /**
@@ -64,7 +68,7 @@ function fewestChanges(a, b) {
 function extend(a, b, removing, adding) {
   const isAdded = !removing || adding?.x > removing.x;
   const previous = isAdded ? adding : removing;
-  const change = {text: isAdded ? b[previous.y] : a[previous.x], isAdded};
+  const change = {index: isAdded ? previous.y : previous.x, isAdded};
   const path = {x: previous.x + Number(!isAdded), y: previous.y + Number(isAdded), change, previous};
   while (path.x < a.length && a[path.x] === b[path.y]) {
     path.x++;

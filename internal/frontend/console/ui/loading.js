@@ -3,7 +3,14 @@
 import {currentMember, keyOf, listKeys, toKey} from './lib.js';
 import {invalidateCountsBefore, invalidatePreviews, setPreview} from './previews.js';
 import {mayReadAll, scopes} from './rights.js';
-import {expandedSubtrees, isBusy, recordChangeRate, updateSubscription} from './subscription.js';
+import {
+  expandedSubtrees,
+  hasMissedChanges,
+  isWatchPartial,
+  lastSkippedRevision,
+  recordChangeRate,
+  updateSubscription,
+} from './subscription.js';
 import {expandedPrefixes, finishLoading, folders, isLoading, maxNames, newFolder, openPrefixes, tree} from './tree.js';
 import {redrawTree} from './treeview.js';
 
@@ -74,25 +81,24 @@ function idsOf(page) {
   return [...page.items.map(keyOf), ...page.prefixes.map(toKey), ...binaryPrefixes.map(atob)].sort();
 }
 
-// pollWhileBusy reloads the folders and counts that a busy store's watch does not cover. Call it once per second.
-export function pollWhileBusy(changesPerSecond, revision) {
+// pollWhileBusy reloads the folders and counts that a busy store's watch has not covered. Call it once per second.
+export function pollWhileBusy(changesPerSecond) {
   recordChangeRate(changesPerSecond);
-  if (isBusy() && tree.allKeys) tree.allKeys.isOutdated = true;
   updateSubscription();
 
   const nowMs = performance.now();
-  if (!isBusy() || !changesPerSecond || nowMs - polledAtMs < minPollGapMs) return;
+  if (!lastSkippedRevision() || nowMs - polledAtMs < minPollGapMs) return;
   polledAtMs = nowMs;
-  invalidateCountsBefore(revision);
+  invalidateCountsBefore(lastSkippedRevision());
   reloadUnwatchedFolders(nowMs);
   redrawTree();
 }
 
 function reloadUnwatchedFolders(nowMs) {
-  const watchedPrefixes = expandedSubtrees();
+  const watchedPrefixes = isWatchPartial() ? expandedSubtrees() : [];
   for (const prefix of expandedPrefixes()) {
     const folder = folders.get(prefix);
-    if (!folder || isLoading(folder)) continue;
+    if (!folder || isLoading(folder) || !hasMissedChanges(folder)) continue;
     const isDue = nowMs - folder.requestedAtMs > minReloadGapMs + folder.ids.length;
     const isWatched = watchedPrefixes.some(watched => prefix.startsWith(watched));
     if (isDue && !isWatched) loadFolder(prefix).catch(() => {}); // the header shows that the member does not respond

@@ -6,9 +6,10 @@ import {getJSON} from './lib.js';
 let queue = Promise.resolve(); // resolves when all requests so far have ended
 let currentRequest = new AbortController();
 
-// longRead returns the response to a GET request, or null if isWanted returns false when the request's turn comes.
-export function longRead(path, isWanted) {
-  const response = queue.then(() => readWhileWanted(path, isWanted));
+// longRead returns the response to a request, or null if isWanted returns false when the request's turn comes. The
+// request must change nothing.
+export function longRead(path, isWanted, options = {}) {
+  const response = queue.then(() => readWhileWanted(path, isWanted, options));
   queue = Promise.allSettled([response]).then(() => {});
   return response;
 }
@@ -16,13 +17,13 @@ export function longRead(path, isWanted) {
 // interruptLongRead aborts the current request. It is sent again if it is still wanted.
 export const interruptLongRead = () => currentRequest.abort();
 
-// readWhileWanted sends a GET request, and repeats it after each interruption. It returns null if isWanted returns
+// readWhileWanted sends a request, and repeats it after each interruption. It returns null if isWanted returns
 // false before an attempt.
-async function readWhileWanted(path, isWanted) {
+async function readWhileWanted(path, isWanted, options) {
   while (isWanted()) {
     currentRequest = new AbortController();
     try {
-      return await getJSON(path, {signal: currentRequest.signal});
+      return await getJSON(path, {...options, signal: currentRequest.signal});
     } catch (error) {
       if (!currentRequest.signal.aborted) throw error;
     }

@@ -6,7 +6,7 @@ import {keyOf, listKeys, readEntries} from './lib.js';
 import {scopes} from './rights.js';
 import {folders, indexOf, parentOf, prefixesOf, removeID, tree} from './tree.js';
 
-// previews maps a row's ID to an object with these fields. The root's ID is empty.
+// previews maps a folder's prefix, or the valueID of a key, to an object with these fields. The root's prefix is empty.
 //
 //   text           for a key, the summary of its value
 //   count          for a folder, the number of its keys
@@ -15,6 +15,14 @@ import {folders, indexOf, parentOf, prefixesOf, removeID, tree} from './tree.js'
 //   isOutdated     whether the preview must be loaded again
 //   changedAtMs    when the page last saw it change, for the highlight
 export const previews = new Map();
+
+// valueID distinguishes a key such as app/ from the folder with the same name. Its last character is not a byte.
+const valueID = key => `${key}\u0100`;
+
+const previewID = row => (row.isFolder ? row.id : valueID(row.id));
+
+// previewOf returns the preview of a row, if it has one.
+export const previewOf = row => previews.get(previewID(row));
 
 // latestCountRevision is the latest revision that created or deleted any key. It replaces countRevision for folders
 // that have no preview yet.
@@ -75,11 +83,11 @@ export function applyToPreviews({key, isDeleted, revision}, entry) {
   const changedAtMs = performance.now();
   for (const preview of previewsOfFolders(key)) preview.changedAtMs = changedAtMs;
   if (isDeleted) {
-    previews.delete(key);
+    previews.delete(valueID(key));
     return;
   }
-  const mayBeVisible = tree.searchResult || folders.has(parentOf(key)) || previews.has(key);
-  if (mayBeVisible) setPreview(key, {text: summarizeValue(entry), revision, changedAtMs});
+  const mayBeVisible = tree.searchResult || folders.has(prefixesOf(key).at(-1)) || previews.has(valueID(key));
+  if (mayBeVisible) setPreview(valueID(key), {text: summarizeValue(entry), revision, changedAtMs});
 }
 
 // ---- Loading.
@@ -88,7 +96,7 @@ const needsPreview = id => previews.get(id)?.isOutdated ?? true;
 
 // loadPreviews loads the missing and outdated previews of the rows and of the root. It reports whether there were any.
 export async function loadPreviews(rows) {
-  const wanted = rows.filter(row => needsPreview(row.id));
+  const wanted = rows.filter(row => needsPreview(previewID(row)));
   const keys = wanted.filter(row => !row.isFolder).map(row => row.id);
   const prefixes = wanted.filter(row => row.isFolder).map(row => row.id);
   if (needsPreview('')) prefixes.push('');
@@ -123,11 +131,12 @@ function groupAdjacent(keys) {
 // loadValues loads the previews of adjacent keys. The response may end before the last one.
 async function loadValues(keys) {
   const found = await readEntries(keys[0], keys.at(-1));
-  for (const entry of found) setPreview(keyOf(entry), {text: summarizeValue(entry), revision: entry.mod_revision});
+  for (const entry of found)
+    setPreview(valueID(keyOf(entry)), {text: summarizeValue(entry), revision: entry.mod_revision});
 
   const lastRead = found.length ? keyOf(found.at(-1)) : keys.at(-1);
   for (const key of keys) {
-    const isDeleted = key <= lastRead && needsPreview(key);
-    if (isDeleted) setPreview(key, {text: '', revision: 0});
+    const isDeleted = key <= lastRead && needsPreview(valueID(key));
+    if (isDeleted) setPreview(valueID(key), {text: '', revision: 0});
   }
 }

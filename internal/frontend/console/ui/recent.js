@@ -1,8 +1,7 @@
 // The list of recent changes, with one row for each action. It fills the right pane while no key is selected.
 
-import {authorOf, effectOf, listActions, nameOf, periodOf, revisionsOf} from './actions.js';
+import {authorOf, changeLink, effectOf, listActions, mayUndo, nameOf, periodOf, revisionsOf} from './actions.js';
 import {$, currentMember, el, explainError, keyPath, setText, toKey} from './lib.js';
-import {mayWrite, mayWriteSome} from './rights.js';
 import {localTime} from './times.js';
 import {undoChange} from './undo.js';
 
@@ -119,12 +118,22 @@ function drawRows(actions) {
 function newRow() {
   const summary = el('p', {}, el('span'), el('a', {className: 'key'}));
   const facts = el('p', {className: 'quiet'}, el('span'), el('span'), el('span'));
-  return el('li', {}, el('div', {}, summary, facts), el('button', {className: 'needs-contact'}, 'Undo'));
+  const details = el('a', {className: 'details'}, 'Details');
+  const onclick = ({target}) => {
+    if (!target.closest('a[href], .details, button') && getSelection().isCollapsed) details.click();
+  };
+  return el(
+    'li',
+    {onclick},
+    el('div', {}, summary, facts),
+    details,
+    el('button', {className: 'needs-contact'}, 'Undo'),
+  );
 }
 
 // fillRow shows an action in a row.
 function fillRow(row, action) {
-  const [effect, name, time, author, revision] = row.querySelectorAll('span, a');
+  const [effect, name, time, author, revision, details] = row.querySelectorAll('span, a');
   setText(effect, effectOf(action));
   setText(name, nameOf(action));
   setText(time, periodOf(action));
@@ -135,9 +144,11 @@ function fillRow(row, action) {
   if (isExactKey) name.href = `#keys/${keyPath(toKey(action.key))}`;
   else name.removeAttribute('href');
 
+  details.href = changeLink(action.undo || `change=${revisionsOf(action)}&match=*`);
+  details.ariaLabel = `Details: ${effectOf(action)}${nameOf(action)}`;
+
   const button = row.querySelector('button');
-  const isAllowed = action.key ? mayWrite(toKey(action.key)) : mayWriteSome(toKey(action.prefix || ''));
-  button.hidden = !action.undo || !isAllowed;
+  button.hidden = !mayUndo(action);
   button.ariaLabel = `Undo: ${effectOf(action)}${nameOf(action)}`;
   button.onclick = async () => {
     if (await undoChange(action.undo)) updateNow();

@@ -8,6 +8,7 @@ const maxListedPrefixes = 3;
 export const rights = {
   name: undefined, // the token's name
   grants: [{prefix: '', access: 'write'}], // access is 'read' or 'write', which includes reading
+  roles: [], // if the token belongs to an etcd user
   cluster: true, // whether the token may change the members and the leader
   tokens: true, // whether the token may manage tokens
 };
@@ -29,7 +30,7 @@ export async function loadRights() {
 }
 
 // parseSeconds converts a duration such as "1h2m3.5s". A duration below a second counts as zero.
-function parseSeconds(duration) {
+export function parseSeconds(duration) {
   const [, hours = 0, minutes = 0, seconds = 0] = duration.match(/^(?:(\d+)h)?(?:(\d+)m)?([\d.]+)s$/) ?? [];
   return 3600 * hours + 60 * minutes + Number(seconds);
 }

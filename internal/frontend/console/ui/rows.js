@@ -1,7 +1,8 @@
 // The visible rows of the tree. There are only enough DOM nodes to fill the list, and scrolling reuses them.
 
+import {drafts} from './editor.js';
 import {$, el, formatNumber, highlight, keyText, narrowScreen, plural, setText} from './lib.js';
-import {previews} from './previews.js';
+import {previewOf, previews} from './previews.js';
 import {selection} from './selection.js';
 import {countRows, folders, indexOf, openPrefixes, rowAt, topFolder, tree} from './tree.js';
 
@@ -88,7 +89,8 @@ function sharedLength(a, b) {
   return n;
 }
 
-function drawRow(node, {id, isFolder, depth}, text) {
+function drawRow(node, row, text) {
+  const {id, isFolder, depth} = row;
   node.ariaLevel = depth + 1;
   node.ariaExpanded = isFolder ? String(openPrefixes.has(id)) : null;
   node.classList.toggle('folder', isFolder);
@@ -98,7 +100,10 @@ function drawRow(node, {id, isFolder, depth}, text) {
   name.style.paddingLeft = `${depth * 18 + 36}px`;
   name.title = keyText(id);
   setText(name, text);
-  setText(preview, isFolder ? folderPreview(id) : previews.get(id)?.text || '');
+  const hasDraft = isFolder ? [...drafts.keys()].some(key => key.startsWith(id)) : drafts.has(id);
+  const summary = isFolder ? folderPreview(id) : previewOf(row)?.text || '';
+  node.classList.toggle('draft', hasDraft);
+  setText(preview, hasDraft ? `(unsaved) ${summary}` : summary);
 }
 
 function folderPreview(prefix) {
@@ -111,7 +116,7 @@ function folderPreview(prefix) {
 
 // highlightChange highlights a row that has changed recently. Call it before slot.row is set to the row.
 function highlightChange(slot, row) {
-  const changedAtMs = previews.get(row.id)?.changedAtMs ?? -Infinity;
+  const changedAtMs = previewOf(row)?.changedAtMs ?? -Infinity;
   const showsOtherRow = slot.row?.id !== row.id;
   const hasChangedAgain = changedAtMs > slot.highlightedAtMs + minHighlightGapMs;
   if (!showsOtherRow && !hasChangedAgain) return;

@@ -1,14 +1,14 @@
 // The search looks through the names of all keys. They are loaded once, and the watch then keeps them up to date.
 
-import {$, keyOf, keyText, listKeys, toKey} from './lib.js';
+import {$, decodeKey, keyOf, listKeys, toKey} from './lib.js';
 import {namesPerPage} from './loading.js';
 import {mayReadAll, scopeOf, scopes} from './rights.js';
-import {updateSubscription} from './subscription.js';
-import {finishLoading, maxNames, newFolder, tree} from './tree.js';
+import {hasMissedChanges, updateSubscription} from './subscription.js';
+import {finishLoading, isLoading, maxNames, newFolder, tree} from './tree.js';
 import {redrawTree} from './treeview.js';
 
-// minReloadGapMs limits how often the names are loaded again while the store is too busy to watch them all.
-const minReloadGapMs = 10000;
+// While the store is too busy to watch all names, they are loaded again after this time, plus 1 ms for every 10 names.
+const minReloadGapMs = 2000;
 
 let allKeysLoaded; // the promise of the latest loadAllKeys
 
@@ -20,7 +20,7 @@ const fold = text => text.toLowerCase().normalize();
 export async function search(input) {
   const text = input.trim();
   const folded = fold(text);
-  const result = newFolder({isFlat: true, matches: key => fold(keyText(key)).includes(folded)});
+  const result = newFolder({isFlat: true, text, matches: key => fold(decodeKey(key)).includes(folded)});
   tree.searchResult = text ? result : null;
   tree.cursor = '';
   $('list').scrollTop = 0;
@@ -30,13 +30,26 @@ export async function search(input) {
     return;
   }
 
+  await fill(result);
+}
+
+// updateSearch repeats the open search if the watch has skipped changes. Call it once per second.
+export async function updateSearch() {
+  const result = tree.searchResult;
+  if (!result || isLoading(result)) return;
+  if (!tree.allKeys || isReloadDue(tree.allKeys)) await fill(result);
+}
+
+// fill sets the keys of a search result.
+async function fill(result) {
   const allKeys = await currentKeys();
   if (tree.searchResult !== result) return;
   result.pendingChanges = []; // allKeys already includes them
   result.isTruncated = allKeys.isTruncated;
+  result.revision = allKeys.revision;
   finishLoading(result, allKeys.ids.filter(result.matches));
   redrawTree();
-  if (result.isTruncated) await addKeysWithPrefix(result, toKey(text));
+  if (result.isTruncated) await addKeysWithPrefix(result, toKey(result.text));
 }
 
 // addKeysWithPrefix adds to a truncated result. Beyond maxNames, only keys that start with the text can be found
@@ -50,10 +63,13 @@ async function addKeysWithPrefix(result, prefix) {
 
 // currentKeys returns a promise of tree.allKeys, which it loads if necessary.
 function currentKeys() {
-  const {allKeys} = tree;
-  const mustReload = allKeys?.isOutdated && performance.now() - allKeys.requestedAtMs > minReloadGapMs;
-  if (!allKeys || mustReload) allKeysLoaded = loadAllKeys();
+  if (!tree.allKeys || isReloadDue(tree.allKeys)) allKeysLoaded = loadAllKeys();
   return allKeysLoaded;
+}
+
+function isReloadDue(allKeys) {
+  if (isLoading(allKeys) || !hasMissedChanges(allKeys)) return false;
+  return performance.now() - allKeys.requestedAtMs > minReloadGapMs + allKeys.ids.length / 10;
 }
 
 async function loadAllKeys() {

@@ -34,7 +34,7 @@ export function newFolder(fields) {
     wasLoaded: false, // the IDs have been loaded, though they may be loading again
     pendingChanges: [], // the changes that the watch reports while the folder is loading; null afterward
     requestedAtMs: performance.now(),
-    isOutdated: false, // only for allKeys: the watch may have skipped some changes
+    text: '', // only for searchResult: what the user has entered
     matches: null, // only for searchResult: a function that reports whether a key belongs in it
     ...fields,
   };
@@ -155,7 +155,7 @@ function applyToFolder(folder, change) {
   if (change.revision <= folder.revision) return;
   const id = idIn(folder, change.key);
   if (change.isDeleted) {
-    if (id === change.key) removeID(folder, id);
+    if (id === change.key && !isSubfolder(folder, id)) removeID(folder, id);
     return;
   }
 

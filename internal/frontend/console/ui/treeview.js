@@ -1,10 +1,10 @@
 // The left pane: the number of keys and the tree, or a message if the tree is empty.
 
 import {$, curlExample, el, formatNumber, plural, setText} from './lib.js';
-import {loadPreviews, previews} from './previews.js';
+import {loadPreviews, previewOf, previews} from './previews.js';
 import {describeScopes, exampleKey, mayReadAll, scopes} from './rights.js';
 import {drawRows, visibleRows} from './rows.js';
-import {updateSubscription} from './subscription.js';
+import {hasMissedChanges, updateSubscription} from './subscription.js';
 import {countRows, maxNames, topFolder, tree} from './tree.js';
 
 const missingPreviewDelayMs = 50;
@@ -32,7 +32,7 @@ function drawTree() {
   drawRows();
   drawCount();
 
-  const lacksPreview = visibleRows().some(row => !previews.has(row.id));
+  const lacksPreview = visibleRows().some(row => !previewOf(row));
   schedulePreviews(lacksPreview ? missingPreviewDelayMs : outdatedPreviewDelayMs);
 }
 
@@ -50,6 +50,7 @@ function drawCount() {
   else if (!mayReadAll()) text = `${describeScopes()}: ${text}`;
   if (topFolder().isTruncated)
     text += `, the first ${formatNumber(maxNames)} are ${searchResult ? 'searched' : 'shown'}`;
+  if (searchResult && hasMissedChanges(searchResult)) text += ', updating…';
   setText($('count'), text);
 }
 

@@ -24,7 +24,7 @@ import {
   changesKeys,
   describeCandidateBackup,
   describeCandidates,
-  describeKeys,
+  describeEffects,
   describePlan,
   describeResult,
 } from './plan.js';
@@ -210,7 +210,7 @@ class UndoDialog {
     } else if (plan.change) {
       this.drawPlan(plan, lookup ? plan.change.undo : request);
     } else if (plan.leased.count) {
-      this.draw(describeKeys(plan));
+      this.draw(describeEffects(plan, loaderFor(request, plan)));
     } else if (lookup) {
       this.drawNote("Neither the history nor this member's backups show a delete to undo here.");
     } else {
@@ -236,11 +236,12 @@ class UndoDialog {
   // drawPlan shows a plan. The member recomputes exactly this plan from the request and the plan's base.
   drawPlan(plan, request) {
     const fullRequest = this.withOverwrite(request);
+    const content = describePlan(plan, loaderFor(fullRequest, plan));
     if (plan.not_atomic) {
       const text = 'This plan is too large for one transaction. Run this command, which saves the old values first:';
-      this.draw([warning(text), ...describeCommand(['undo'], fullRequest), ...describePlan(plan)]);
+      this.draw([warning(text), ...describeCommand(['undo'], fullRequest), ...content]);
     } else {
-      this.draw(describePlan(plan), changesKeys(plan) ? `${fullRequest}&base=${plan.base}` : null);
+      this.draw(content, changesKeys(plan) ? `${fullRequest}&base=${plan.base}` : null);
     }
   }
 
@@ -259,6 +260,11 @@ class UndoDialog {
     this.output.replaceChildren(...content);
     this.overwriteCheckbox.form.querySelector('button[value=Undo]').disabled = !plannedRequest;
   }
+}
+
+// loaderFor returns a function that reads a plan again, from a key on.
+function loaderFor(request, {base}) {
+  return (start, isWanted) => longRead(`/v1/undo?${request}&${query({base, start})}`, isWanted);
 }
 
 // backupName returns the name of the member's backup of a revision, or unknownBackup if it cannot be listed.
@@ -300,9 +306,10 @@ export function showResult(result, text = describeResult(result), reverseLabel =
   $('undone').replaceChildren(el('p', {}, text), reverseLabel && reverse, dismiss);
 }
 
-// applyPlan applies a plan, however long that takes. options has the headers or the body of the request.
+// applyPlan applies a plan, however long that takes, unless one of its keys has changed since the user saw it. options
+// has the headers or the body of the request.
 export async function applyPlan(request, options) {
-  const response = getJSON(`/v1/undo?${request}`, {method: 'POST', signal: null, ...options});
+  const response = getJSON(`/v1/undo?${request}&if_unchanged=true`, {method: 'POST', signal: null, ...options});
   // Closing the dialog cannot take the request back, so its result is reported anyway.
   await waitFor('Applying the plan…', 'Keep this page open until the plan has been applied.', () => response);
   return response;
