@@ -39,8 +39,9 @@ func git(ctx context.Context, dir string, args ...string) ([]string, error) {
 		return nil, errNoWorkTree
 	}
 	if err != nil {
+		reason := strings.Join(strings.Fields(message.String()), " ")
 		return nil, fmt.Errorf("could not ask git which files belong to the source: %w\n%s\n"+
-			"fix this, or use a copy of the files outside the work tree", err, strings.TrimSpace(message.String()))
+			"fix this, or use a copy of the files outside the work tree", err, reason)
 	}
 	return strings.FieldsFunc(string(out), func(c rune) bool { return c == 0 }), nil
 }
