@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -22,8 +23,8 @@ import (
 // the errors differ: to report them as encoding/json does, jsonv2 would have to scan the text in advance.
 var onePass = jsonv2.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv1.ReportErrorsWithLegacySemantics(false))
 
-// Unmarshal is like json.Unmarshal, but several times faster for the responses that consist of entries. Their errors do
-// not have the types of encoding/json.
+// Unmarshal is like json.Unmarshal, but several times faster for the responses that consist of entries. For these, the
+// errors do not have the types of encoding/json.
 func Unmarshal(data []byte, v any) error {
 	switch v := v.(type) {
 	case *List:
@@ -34,26 +35,23 @@ func Unmarshal(data []byte, v any) error {
 	return json.Unmarshal(data, v)
 }
 
-// ChangeReader decodes the NDJSON of a watch.
-type ChangeReader struct {
-	decoder *jsontext.Decoder
-	change  Change // being decoded; a local variable would be allocated each time
-}
-
-// NewChangeReader returns a ChangeReader that reads from r.
-func NewChangeReader(r io.Reader) *ChangeReader {
-	return &ChangeReader{decoder: jsontext.NewDecoder(r, onePass)}
-}
-
-// Read returns the next change. At the end of the input, the error is io.EOF, or wraps io.ErrUnexpectedEOF if a change
-// is incomplete. An error of the underlying reader is wrapped too. Any other error means that the input is malformed.
-func (r *ChangeReader) Read() (Change, error) {
-	r.change = Change{Events: make([]Event, 0, 1)} // the usual size, and faster than growing it by reflection
-	err := jsonv2.UnmarshalDecode(r.decoder, &r.change)
-	if len(r.change.Events) == 0 {
-		r.change.Events = nil
+// ReadChanges decodes the NDJSON of a watch, up to its end or the first error. If the last change is incomplete, the
+// error wraps io.ErrUnexpectedEOF. An error of r is wrapped too. Any other error means that the input is malformed.
+func ReadChanges(r io.Reader) iter.Seq2[Change, error] {
+	return func(yield func(Change, error) bool) {
+		decoder := jsontext.NewDecoder(r, onePass)
+		var change Change // inside the loop, it would be allocated each time
+		for {
+			change = Change{Events: make([]Event, 0, 1)} // the usual size, and faster than growing it by reflection
+			err := jsonv2.UnmarshalDecode(decoder, &change)
+			if len(change.Events) == 0 {
+				change.Events = nil
+			}
+			if err == io.EOF || !yield(change, err) || err != nil {
+				return
+			}
+		}
 	}
-	return r.change, err
 }
 
 // UnmarshalJSON implements json.Unmarshaler. It decodes all items in one pass.

@@ -32,8 +32,32 @@ var entryTexts = []string{
 	`{"lease":1}`,
 	`{"version":1.5}`,
 	`{"ttl":"soon"}`,
-	`{"key":"a",}`,
 	`[]`,
+}
+
+// Scanning an entry again, as Entry.UnmarshalJSON does, would need several more allocations.
+func TestBulkDecodingAllocations(t *testing.T) {
+	items, watch := bulkResponses(40)
+	for name, c := range map[string]struct {
+		decode func() error
+		want   float64 // per entry
+	}{
+		"list":    {func() error { return Unmarshal(items, new(List)) }, 3},
+		"history": {func() error { return Unmarshal(items, new(History)) }, 3},
+		"watch": {func() error {
+			_, err := readAll(bytes.NewReader(watch))
+			return err
+		}, 4},
+	} {
+		allocations := testing.AllocsPerRun(3, func() {
+			if err := c.decode(); err != nil {
+				t.Fatal(err)
+			}
+		})
+		if got := allocations / bulkEntries; got > c.want {
+			t.Errorf("%s: %.1f allocations per entry, want at most %v", name, got, c.want)
+		}
+	}
 }
 
 // Lists, histories and watches must decode an entry as encoding/json does.
@@ -42,7 +66,7 @@ func FuzzDecodersAgree(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if !json.Valid([]byte(text)) && text != `{"key":"a",}` {
+		if !json.Valid([]byte(text)) {
 			return // it might be valid inside of the other texts
 		}
 		var want Entry
@@ -64,9 +88,34 @@ func FuzzDecodersAgree(f *testing.F) {
 		check("list in encoding/json", json.Unmarshal(items, &userList), func() Entry { return userList.Items[1] })
 		var history History
 		check("history", Unmarshal(items, &history), func() Entry { return history.Items[1] })
-		change, err := NewChangeReader(strings.NewReader(`{"later":1,"events":[{"entry":` + text + `}]}`)).Read()
-		check("change", err, func() Entry { return change.Events[0].Entry })
+		changes, err := readAll(strings.NewReader(`{"later":1,"events":[{"entry":` + text + `}]}`))
+		check("change", err, func() Entry { return changes[0].Events[0].Entry })
 	})
+}
+
+func readAll(r io.Reader) (changes []Change, err error) {
+	for change, err := range ReadChanges(r) {
+		if err != nil {
+			return changes, err
+		}
+		changes = append(changes, change)
+	}
+	return changes, nil
+}
+
+// A change must share nothing with the one before it.
+func TestReadChanges(t *testing.T) {
+	got, err := readAll(strings.NewReader(`{"revision":1,"events":[{"entry":{"key":"a"},"prev":{"key":"a"}}],"initial":true}
+		{"revision":2,"events":[{"entry":{"key":"b"}}]}
+		{"revision":3,"progress":true}`))
+	want := []Change{
+		{Revision: 1, Events: []Event{{Entry: Entry{Key: "a"}, Prev: &Entry{Key: "a"}}}, Initial: true},
+		{Revision: 2, Events: []Event{{Entry: Entry{Key: "b"}}}},
+		{Revision: 3, Progress: true},
+	}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v and the error %v, want %+v", got, err, want)
+	}
 }
 
 // A program may decode all pages into one variable, and keep their items.
@@ -91,22 +140,20 @@ func TestInterruptedChanges(t *testing.T) {
 	broken := errors.New("broken")
 	for n := range len(line) {
 		for cause, want := range map[error]error{io.EOF: io.ErrUnexpectedEOF, broken: broken} {
-			if n == 0 {
-				want = cause
+			if n == 0 && cause == io.EOF {
+				want = nil
 			}
-			changes := NewChangeReader(io.MultiReader(strings.NewReader(line+"\n"+line[:n]), iotest.ErrReader(cause)))
-			if change, err := changes.Read(); err != nil || len(change.Events) != 2 {
-				t.Fatalf("the complete change is %+v, %v", change, err)
-			}
-			if _, err := changes.Read(); !errors.Is(err, want) {
-				t.Errorf("%v after %s: got %v, want %v", cause, line[:n], err, want)
+			changes, err := readAll(io.MultiReader(strings.NewReader(line+"\n"+line[:n]), iotest.ErrReader(cause)))
+			if len(changes) != 1 || !errors.Is(err, want) {
+				t.Errorf("%v after %s: got %d changes and the error %v, want 1 and %v", cause, line[:n], len(changes), err, want)
 			}
 		}
 	}
 
-	for _, text := range []string{"<html>", `{"revision":"1"}`, `{"revision":1]`, `{"events":[{"entry":{"lease":""}}]}`} {
-		_, err := NewChangeReader(strings.NewReader(text)).Read()
-		if err == nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	malformed := []string{"<html>", `{"revision":"1"}`, `{"revision":1]`, `{"revision":1,}`, `{"events":[{"entry":{"lease":""}}]}`}
+	for _, text := range malformed {
+		_, err := readAll(strings.NewReader(text))
+		if err == nil || errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Errorf("%s: got %v, want an error other than the end of the input", text, err)
 		}
 	}
@@ -144,9 +191,8 @@ func BenchmarkDecode(b *testing.B) {
 		})
 		b.Run(fmt.Sprint("watch/", valueBytes), func(b *testing.B) {
 			for b.Loop() {
-				changes := NewChangeReader(bytes.NewReader(watch))
-				for range bulkEntries {
-					if _, err := changes.Read(); err != nil {
+				for _, err := range ReadChanges(bytes.NewReader(watch)) {
+					if err != nil {
 						b.Fatal(err)
 					}
 				}

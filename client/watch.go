@@ -185,11 +185,9 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		w.from = revision + 1
 	}
 
-	changes := api.NewChangeReader(bufio.NewReaderSize(body, watchBufferBytes))
-	for {
-		change, err := changes.Read()
+	for change, err := range api.ReadChanges(bufio.NewReaderSize(body, watchBufferBytes)) {
 		_, broken := errors.AsType[connectionError](err)
-		if broken || err == io.EOF || errors.Is(err, io.ErrUnexpectedEOF) {
+		if broken || errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil
 		}
 		if err != nil {
@@ -234,4 +232,5 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 			return nil
 		}
 	}
+	return nil
 }
