@@ -106,16 +106,41 @@ func oneLine(s string) string { return string(appendOneLine(nil, s)) }
 
 // appendOneLine appends the result of oneLine to dst.
 func appendOneLine[T string | []byte](dst []byte, text T) []byte {
-	plain := 0 // printable ASCII needs no decoding
-	for plain < len(text) && text[plain] >= ' ' && text[plain] <= '~' {
+	plain := 0 // these bytes need no decoding
+	for plain < len(text) && isPrintableASCII(text[plain]) {
 		plain++
 	}
 	rest := string(text[plain:])
 	if !utf8.ValidString(rest) || strings.ContainsFunc(rest, unicode.IsControl) {
-		return strconv.AppendQuote(dst, string(text))
+		return appendQuoted(dst, text)
 	}
 	return append(dst, text...)
 }
+
+// appendQuoted returns the same as strconv.AppendQuote. That function is slow, so it gets only the parts that it may
+// have to escape.
+func appendQuoted[T string | []byte](dst []byte, text T) []byte {
+	isLiteral := func(c byte) bool { return isPrintableASCII(c) && c != '"' && c != '\\' }
+	var quoted []byte
+	dst = append(dst, '"')
+	for len(text) > 0 {
+		start := 0
+		for start < len(text) && isLiteral(text[start]) {
+			start++
+		}
+		end := start
+		for end < len(text) && !isLiteral(text[end]) {
+			end++
+		}
+		quoted = strconv.AppendQuote(quoted[:0], string(text[start:end]))
+		dst = append(dst, text[:start]...)
+		dst = append(dst, quoted[1:len(quoted)-1]...)
+		text = text[end:]
+	}
+	return append(dst, '"')
+}
+
+func isPrintableASCII(c byte) bool { return c >= ' ' && c <= '~' }
 
 func remainingTTL(e api.Entry) string {
 	if e.Expires.IsZero() {
