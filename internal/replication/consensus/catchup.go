@@ -66,7 +66,7 @@ func (r *Rules) SnapshotFailed(t *SnapshotTransfer, cause error, verification ti
 		return
 	}
 	earlierFailures := r.stalls.snapshotFailed(t.to)
-	short := min(max(r.Config.ElectionTimeout(), verification), MaxSnapshotPause)
+	short := min(max(r.Config.ElectionTimeout, verification), MaxSnapshotPause)
 	long := min(short<<min(earlierFailures, maxSnapshotDoublings), MaxSnapshotPause)
 
 	t.failed = true

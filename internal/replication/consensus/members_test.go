@@ -217,7 +217,7 @@ func TestRemovalNeedsWorkingDisks(t *testing.T) {
 		for range 3 {
 			response := message(raftpb.MsgHeartbeatResp, 2, n.leadership.Term)
 			response.Context = n.lastSent(raftpb.MsgHeartbeat).GetContext()
-			response.RejectHint = micros(n.Config.ElectionTimeout())
+			response.RejectHint = micros(n.Config.ElectionTimeout)
 			n.take(t, response)
 		}
 		n.answerHeartbeats(t)

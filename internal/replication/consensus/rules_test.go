@@ -94,7 +94,7 @@ func TestRequestsFailOnlyWithoutLeader(t *testing.T) {
 	n.ReportDown(2)
 	n.settle(t)
 	read = n.Reads.Join()
-	n.wait(t, 3*n.Config.ElectionTimeout())
+	n.wait(t, 3*n.Config.ElectionTimeout)
 	if _, err := command.Abandon(); !errors.Is(err, errs.NoLeader) {
 		t.Errorf("without a leader, the command returns %v, want %v", err, errs.NoLeader)
 	}

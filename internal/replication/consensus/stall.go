@@ -225,5 +225,5 @@ func (d *stallDetector) ackTimeout(match uint64) uint64 {
 	// An error means that the follower needs a snapshot. There are no entries then.
 	next, _ := d.memLog.Entries(match+1, d.lastIndex()+1, uint64(d.Config.MaxAppendBytes))
 	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
-	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
+	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout + transfer)
 }

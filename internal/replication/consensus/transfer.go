@@ -79,7 +79,7 @@ func (r *Rules) reasonToTransfer(next transferee) (_ transferReason, delay time.
 		return "", 0
 	case r.hangsFor() > 0:
 		// If the disks share their storage, the followers report a hang as well within this time.
-		return diskHung, r.Config.ElectionTimeout()
+		return diskHung, r.Config.ElectionTimeout
 	case r.status.Stall.BlocksWrites():
 		return entriesLost, 0
 	case r.diverged():

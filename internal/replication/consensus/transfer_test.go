@@ -95,6 +95,7 @@ func TestNoTransferIfAllDisksStall(t *testing.T) {
 func TestLongTickIsNotAHang(t *testing.T) {
 	n := newLeader(t)
 	n.Config.TickInterval = 10 * time.Second
+	n.Config.ElectionTimeout = 100 * time.Second
 	n.hung = true
 	n.append(t, 10)
 	for _, want := range []time.Duration{0, 10 * time.Second} {

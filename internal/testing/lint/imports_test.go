@@ -40,6 +40,9 @@ var importRules = []struct {
 		layer := slices.Index(stateMachine, from)
 		return layer >= 0 && within(to, "internal") && !within(to, stateMachine[layer+1:]...)
 	}},
+	{"flags stop at the root: in replication, only join depends on them", func(from, to string) bool {
+		return to == "internal/base/config" && within(from, "internal/replication") && from != "internal/replication/join"
+	}},
 	{"watches need only the history", func(from, to string) bool {
 		return from == "internal/data/watch" && to == kvDir
 	}},
