@@ -142,6 +142,13 @@ func (e *etcdCluster) identity(i int) []string {
 	}
 }
 
+// plainFlags returns the flags of a member whose clients do not use TLS.
+func (e *etcdCluster) plainFlags(i int) []string {
+	client := "http://" + e.clients[i]
+	return append(e.identity(i),
+		"--listen-peer-urls="+e.peers[i], "--listen-client-urls="+client, "--advertise-client-urls="+client)
+}
+
 // data returns the data directory of a member.
 func (e *etcdCluster) data(i int) string { return filepath.Join(e.root, etcdName(i)) }
 

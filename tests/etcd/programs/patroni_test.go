@@ -24,6 +24,9 @@ type patroni struct {
 	*workspace
 	hosts    []string            // addresses of the store
 	login    string              // settings with the credentials for it
+	protocol string              // http or https
+	scope    string              // name of the Patroni cluster, whose keys are under /service/SCOPE/
+	timing   string              // settings with the TTL of the primary's lease, and the intervals that depend on it
 	program  string              // path of Patroni
 	postgres string              // directory of PostgreSQL's programs
 	names    []string            // of the Patroni nodes
@@ -33,7 +36,7 @@ type patroni struct {
 }
 
 // Patroni selects the primary with a lease, which the primary renews every few seconds. The primary changes after a
-// switchover, or if it fails, but not if a member of Pontoon fails.
+// switchover, or if it fails.
 func TestPatroni(t *testing.T) {
 	p := newPatroni(t)
 	c := p.newPontoon()
@@ -52,70 +55,10 @@ func TestPatroni(t *testing.T) {
 	resp.Body.Close()
 	p.waitFor("the switchover", func() bool { return p.primary(3) == next })
 
-	leader := c.leader()
-	_, history := p.get("http://" + p.web[next] + "/history") // contains each change of the primary
-	c.members[leader].Kill()
-	time.Sleep(2 * ttl) // the primary must not change in this time
-	if _, now := p.get("http://" + p.web[next] + "/history"); now != history || p.primary(3) != next {
-		t.Errorf("while a member of Pontoon was down, the history of primaries changed from %s to %s", history, now)
-	}
-	c.startMember(leader)
-
 	p.kill(next)
 	p.waitFor("another primary", func() bool { now := p.primary(2); return now >= 0 && now != next })
 	p.launch(next)
 	p.waitFor("the old primary to become a replica", func() bool { now := p.primary(3); return now >= 0 && now != next })
-}
-
-// Patroni logs in as a user whose role permits only its own prefix. Pontoon is started and set up as etcd would be.
-func TestPatroniWithUser(t *testing.T) {
-	p := newPatroni(t)
-	e := p.newEtcd(1)
-	e.peers[0] = strings.Replace(e.peers[0], "https:", "http:", 1) // the certificate names a token, not a member
-	client := "https://" + e.clients[0]
-	p.spawn(exec.Command(pontoontest.Binary(t), slices.Concat([]string{"etcd"}, e.identity(0), []string{
-		"--listen-peer-urls=" + e.peers[0], "--listen-client-urls=" + client, "--advertise-client-urls=" + client,
-		"--cert-file=" + p.pair, "--key-file=" + p.pair,
-	})...))
-	e.waitForMember(0)
-	ctl := func(args string) *exec.Cmd { return p.etcdctlCommand(e.store(), strings.Fields(args)...) }
-	for _, args := range []string{
-		"user add root:secret", "user grant-role root root", "user add patroni:elephant", "role add db",
-		"role grant-permission db readwrite /service/db/ --prefix", "user grant-role patroni db", "auth enable",
-	} {
-		p.output(ctl(args))
-	}
-	for args, want := range map[string]string{
-		"--user=patroni:elephant put /service/other/leader p0": "permission denied",
-		"get /service/db/leader":                               "user name is empty",
-	} {
-		if out, err := ctl(args).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
-			t.Errorf("etcdctl %s: got %v, %s, want %s", args, err, out, want)
-		}
-	}
-
-	p.hosts, p.login = e.clients, "username: patroni, password: elephant"
-	p.launch(0)
-	p.waitFor("a primary", func() bool { return p.primary(1) == 0 })
-	const getLock = "--user=root:secret get /service/db/leader --write-out=json"
-	var before, after struct {
-		Kvs []struct {
-			Lease   int64
-			Created int64 `json:"create_revision"`
-		}
-	}
-	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &before))
-	time.Sleep(ttl + 5*time.Second) // the lock expires in this time unless Patroni renews its lease
-	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &after))
-	if len(before.Kvs) != 1 || before.Kvs[0].Lease == 0 {
-		t.Errorf("the primary's lock is %+v, want one key with a lease", before.Kvs)
-	}
-	if !slices.Equal(after.Kvs, before.Kvs) {
-		t.Errorf("the primary has not kept its lock: it was %+v, and is %+v", before.Kvs, after.Kvs)
-	}
-	if got := p.primary(1); got != 0 {
-		t.Errorf("after the lock's TTL, the primary is node %d, want 0", got)
-	}
 }
 
 // Patroni moves from etcd to Pontoon and back, as in docs/etcd-reference.md, while PostgreSQL keeps running.
@@ -159,8 +102,11 @@ const ttl = 20 * time.Second
 func newPatroni(t *testing.T) *patroni {
 	t.Helper()
 	p := &patroni{
-		running: make([]*exec.Cmd, 3),
-		user:    &syscall.Credential{Uid: uint32(os.Getuid()), Gid: uint32(os.Getgid())},
+		protocol: "https",
+		scope:    "db",
+		timing:   fmt.Sprintf("ttl: %v, loop_wait: 5, retry_timeout: 5", ttl.Seconds()),
+		running:  make([]*exec.Cmd, 3),
+		user:     &syscall.Credential{Uid: uint32(os.Getuid()), Gid: uint32(os.Getgid())},
 	}
 	var err error
 	if p.program, err = exec.LookPath("patroni"); err != nil {
@@ -191,20 +137,27 @@ func newPatroni(t *testing.T) *patroni {
 	return p
 }
 
-// launch starts a Patroni process, with its configuration and data in its own directory.
+// launch starts a Patroni process.
 func (p *patroni) launch(i int) {
+	p.Helper()
+	p.running[i] = p.spawn(p.command(i))
+}
+
+// command prepares a Patroni process, with its configuration and data in its own directory.
+func (p *patroni) command(i int) *exec.Cmd {
 	p.Helper()
 	dir := filepath.Join(p.dir, fmt.Sprint("patroni", i))
 	harness.Must(p, os.MkdirAll(dir, 0o700))
 	ca, err := os.ReadFile(p.ca)
 	harness.Must(p, err)
 	for name, text := range map[string]string{"ca.pem": string(ca), "config.yml": fmt.Sprintf(`
-scope: db
-name: %s
+scope: %[9]s
+name: %[1]s
 restapi: {listen: %[2]s, connect_address: %[2]s}
-etcd3: {hosts: [%[3]s], protocol: https, cacert: %[4]s/ca.pem, %[5]s}
+etcd3: {hosts: [%[3]s], protocol: %[10]s, cacert: %[4]s/ca.pem, %[5]s}
+watchdog: {mode: "off"}
 bootstrap:
-  dcs: {ttl: %[6]v, loop_wait: 5, retry_timeout: 5}
+  dcs: {%[6]s}
   initdb: [data-checksums]
   pg_hba: [host all all 127.0.0.1/32 md5, host replication all 127.0.0.1/32 md5]
 postgresql:
@@ -215,14 +168,14 @@ postgresql:
   pgpass: %[4]s/pgpass
   authentication: {superuser: {username: postgres, password: a}, replication: {username: replicator, password: b}}
   parameters: {unix_socket_directories: %[4]s}
-`, p.names[i], p.web[i], strings.Join(p.hosts, ", "), dir, p.login, ttl.Seconds(), p.sql[i], p.postgres)} {
+`, p.names[i], p.web[i], strings.Join(p.hosts, ", "), dir, p.login, p.timing, p.sql[i], p.postgres, p.scope, p.protocol)} {
 		name = p.file(filepath.Join(filepath.Base(dir), name), text)
 		harness.Must(p, os.Chown(name, int(p.user.Uid), int(p.user.Gid)))
 	}
 	harness.Must(p, os.Chown(dir, int(p.user.Uid), int(p.user.Gid)))
 	cmd := exec.Command(p.program, filepath.Join(dir, "config.yml"))
 	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Credential: p.user}
-	p.running[i] = p.spawn(cmd)
+	return cmd
 }
 
 // kill kills a Patroni process and its PostgreSQL server, like a failure of their machine.

@@ -114,11 +114,8 @@ func (w *workspace) startAsEtcd(flags ...string) (addrs []string, members []*exe
 	for i, peer := range e.peers {
 		e.peers[i] = "http://" + harness.Address(peer)
 	}
-	for i, addr := range e.clients {
-		e.members[i] = w.spawn(exec.Command(binary, slices.Concat(e.identity(i), flags, []string{
-			"--listen-peer-urls=" + e.peers[i], "--listen-client-urls=http://" + addr,
-			"--advertise-client-urls=http://" + addr,
-		})...))
+	for i := range e.members {
+		e.members[i] = w.spawn(exec.Command(binary, append(e.plainFlags(i), flags...)...))
 	}
 	for _, addr := range e.clients {
 		w.waitFor(addr, func() bool { code, _ := w.get("http://" + addr + "/readyz"); return code == http.StatusOK })
