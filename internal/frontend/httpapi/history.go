@@ -13,8 +13,8 @@ import (
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
-	planning "pontoon/internal/data/undo"
-	"pontoon/internal/frontend/undo"
+	"pontoon/internal/data/undo"
+	"pontoon/internal/frontend/undosource"
 )
 
 // This file implements the calls that show what has happened: reads at a time, and lists of the latest changes.
@@ -39,7 +39,7 @@ func (c *Call) resolveTime() error {
 	}
 	c.read.Revision = h.RevisionAt(c.opt.at)
 	if c.read.Revision == 0 {
-		return undo.BeyondHistory(h)
+		return undosource.BeyondHistory(h)
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func (c *Call) listChanges() error {
 			return err
 		}
 		if c.read.Revision != 0 && c.read.Revision < h.Compacted() {
-			return undo.BeyondHistory(h)
+			return undosource.BeyondHistory(h)
 		}
 		log, err := c.changeLog(h, keys)
 		if err != nil {
@@ -124,8 +124,8 @@ func (c *Call) listChanges() error {
 }
 
 // selection returns the keys that the options key, prefix and match select. It is empty if there are no such options.
-func (c *Call) selection() (planning.Selection, error) {
-	keys := planning.Select(c.opt.watchKeys, c.opt.watchPrefixes, c.opt.patterns)
+func (c *Call) selection() (undo.Selection, error) {
+	keys := undo.Select(c.opt.watchKeys, c.opt.watchPrefixes, c.opt.patterns)
 	if len(keys) > maxTerms {
 		return nil, badRequest(fmt.Sprintf("select at most %d keys, prefixes or patterns", maxTerms))
 	}
@@ -134,12 +134,12 @@ func (c *Call) selection() (planning.Selection, error) {
 
 // changeLog returns the changes in h that the request selects and that the client may read. An empty selection means
 // all keys.
-func (c *Call) changeLog(h history.History, keys planning.Selection) (*planning.Log, error) {
+func (c *Call) changeLog(h history.History, keys undo.Selection) (*undo.Log, error) {
 	readable := c.req.Token.Rights.Readable()
 	if err := c.req.CheckRead(readable...); err != nil { // so that the request ends if the client loses a right
 		return nil, err
 	}
-	return &planning.Log{
+	return &undo.Log{
 		History:    h,
 		Readable:   func(key string) bool { return contains(readable, key) },
 		Keys:       keys,

@@ -15,13 +15,13 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
-	planning "pontoon/internal/data/undo"
-	"pontoon/internal/frontend/undo"
+	"pontoon/internal/data/undo"
+	"pontoon/internal/frontend/undosource"
 )
 
-// undoCall is a request for /v1/undo. GET returns the plan, and POST applies it. Package undo has the rules.
+// undoCall is a request for /v1/undo. GET returns the plan, and POST applies it. Packages undosource and undo have the rules.
 type undoCall struct {
-	undo.Finder
+	undosource.Finder
 	c *Call
 
 	timeout  time.Duration // for each transaction
@@ -80,14 +80,14 @@ func (c *Call) newUndo() (*undoCall, error) {
 	}
 
 	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start), series: cmp.Or(uint64(c.opt.series), rand.Uint64())}
-	u.Finder = undo.Finder{
+	u.Finder = undosource.Finder{
 		Request: &c.req,
 		Store:   c.api.backend,
 		Backups: c.api.backend.Backups(),
 		Log:     c.api.log,
-		Changes: func(h history.History) (*planning.Log, error) { return c.changeLog(h, keys) },
+		Changes: func(h history.History) (*undo.Log, error) { return c.changeLog(h, keys) },
 	}
-	u.Query = undo.Query{
+	u.Query = undosource.Query{
 		Keys:         keys,
 		Revision:     c.read.Revision,
 		At:           c.opt.at,
@@ -116,7 +116,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 	return u, nil
 }
 
-func (c *Call) checkUndoOptions(keys planning.Selection) error {
+func (c *Call) checkUndoOptions(keys undo.Selection) error {
 	o := &c.opt
 	switch {
 	case len(keys) == 0 && !o.has(optChange):

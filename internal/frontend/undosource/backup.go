@@ -1,4 +1,4 @@
-package undo
+package undosource
 
 import (
 	"bytes"
@@ -18,7 +18,7 @@ import (
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
-	planning "pontoon/internal/data/undo"
+	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend"
 )
 
@@ -27,9 +27,9 @@ import (
 // suggestBackup adds a backup to the plan, or returns errNoBackup. It picks the newest backup that predates the history
 // and contains a selected key that is now missing. A backup does not show why the key was deleted, so the user has to
 // choose it.
-func (u *Finder) suggestBackup(h history.History) (planning.Source, error) {
+func (u *Finder) suggestBackup(h history.History) (undo.Source, error) {
 	isEarlier := func(b api.Backup) bool { return b.Revision < h.Compacted() }
-	isMissing := func(v *planning.Version) bool {
+	isMissing := func(v *undo.Version) bool {
 		_, exists := u.Base.Get(v.Key)
 		return !exists && !v.Leased
 	}
@@ -47,7 +47,7 @@ func (u *Finder) suggestBackup(h history.History) (planning.Source, error) {
 
 // fromBackupAtRevision returns the newest backup up to a revision. A request with a base applies a plan that the user
 // has confirmed, so it must use the same backup as that plan.
-func (u *Finder) fromBackupAtRevision(h history.History, revision int64) (planning.Source, error) {
+func (u *Finder) fromBackupAtRevision(h history.History, revision int64) (undo.Source, error) {
 	return u.fromBackup(h, api.Fallback{LostUntilRevision: revision}, func(b api.Backup) bool {
 		return b.Revision == revision || (b.Revision < revision && u.BaseRevision == 0)
 	})
@@ -57,7 +57,7 @@ func (u *Finder) fromBackupAtRevision(h history.History, revision int64) (planni
 // request must name the revision of the older one.
 func (u *Finder) fromBackup(
 	h history.History, lost api.Fallback, suitable func(api.Backup) bool,
-) (planning.Source, error) {
+) (undo.Source, error) {
 	b, err := u.findBackup(h, suitable, nil)
 	if errors.Is(err, errNoBackup) {
 		failure := BeyondHistory(h)
@@ -89,7 +89,7 @@ func (u *Finder) fromBackup(
 // useBackup records in the plan that the keys come from a backup, and returns them. The backup may be older
 // than the requested moment, so keys that differ from it may be correct. It is therefore used only to recreate missing
 // keys.
-func (u *Finder) useBackup(h history.History, b api.Backup, lost api.Fallback) (planning.Source, error) {
+func (u *Finder) useBackup(h history.History, b api.Backup, lost api.Fallback) (undo.Source, error) {
 	if u.Overwrite || u.Delete {
 		failure := BeyondHistory(h)
 		failure.Detail += "; undo uses backups only to recreate missing keys"
@@ -151,7 +151,7 @@ var (
 // findBackup returns the newest suitable backup that is complete, or errNoBackup. Unless wanted is nil, the backup must
 // also have a selected key for which wanted returns true.
 func (u *Finder) findBackup(
-	h history.History, suitable func(api.Backup) bool, wanted func(*planning.Version) bool,
+	h history.History, suitable func(api.Backup) bool, wanted func(*undo.Version) bool,
 ) (api.Backup, error) {
 	if u.Backups == nil {
 		return api.Backup{}, errNoBackup
@@ -170,7 +170,7 @@ func (u *Finder) findBackup(
 			continue
 		}
 		found := wanted == nil
-		err := u.readBackup(b)(func(v *planning.Version) error {
+		err := u.readBackup(b)(func(v *undo.Version) error {
 			found = found || wanted(v)
 			return nil
 		})
@@ -236,8 +236,8 @@ func (u *Finder) encryptedBackup(h history.History, b api.Backup) error {
 }
 
 // readBackup returns the selected keys in a scheduled backup.
-func (u *Finder) readBackup(b api.Backup) planning.Source {
-	return func(visit func(*planning.Version) error) error {
+func (u *Finder) readBackup(b api.Backup) undo.Source {
+	return func(visit func(*undo.Version) error) error {
 		in, err := u.Backups.Open(u.Request.Context, b)
 		if err != nil {
 			return err
@@ -260,7 +260,7 @@ func (u *Finder) readBackup(b api.Backup) planning.Source {
 
 // VisitIfSelected calls visit if a line of a backup has a selected key. A key whose lease has expired since counts as
 // leased, as it does in the history. Otherwise, the plan could change between being shown and being applied.
-func (u *Finder) VisitIfSelected(l *backupfile.Line, visit func(*planning.Version) error) error {
+func (u *Finder) VisitIfSelected(l *backupfile.Line, visit func(*undo.Version) error) error {
 	if err := u.Stop(); err != nil {
 		return err
 	}
@@ -272,7 +272,7 @@ func (u *Finder) VisitIfSelected(l *backupfile.Line, visit func(*planning.Versio
 			return err
 		}
 	}
-	return visit(&planning.Version{
+	return visit(&undo.Version{
 		Key:         l.Key,
 		Value:       bytes.Clone(l.Value),
 		ModRevision: l.ModRevision,

@@ -1,11 +1,11 @@
-// Package undo decides where an undo finds the old versions of its keys. Package data/undo compares them with the store.
+// Package undosource decides where an undo finds the old versions of its keys. Package undo compares them with the store.
 //
 //	the request has    the versions are those                if the history is too short, those in the newest backup
 //	restore=true       in its body, which is a backup
 //	revision or at     at that moment                        from before that moment
 //	change             before that change                    from before that change (never for a range)
 //	none of these      before the change that lookUp finds   none; the plan only suggests a backup
-package undo
+package undosource
 
 import (
 	"context"
@@ -19,13 +19,13 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
-	planning "pontoon/internal/data/undo"
+	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend"
 )
 
 // Finder finds the base and the source for one request, and records its choice in the plan.
 type Finder struct {
-	planning.Undo
+	undo.Undo
 	Query
 
 	Request *frontend.Request
@@ -33,27 +33,27 @@ type Finder struct {
 	Backups frontend.Backups // nil if scheduled backups are turned off
 	Log     *zap.Logger
 	// Changes returns the changes in a history that the request selects and that the client may read.
-	Changes func(history.History) (*planning.Log, error)
+	Changes func(history.History) (*undo.Log, error)
 
 	skippedUnauthenticated bool // findBackup has passed over a backup that is not authenticated
 }
 
 // Query is what a client asks for. At most one of Body, Revision, At and Change is set.
 type Query struct {
-	Keys    planning.Selection // empty if the request selects all keys of a change
-	OnlyKey string             // set if Keys is a single key
+	Keys    undo.Selection // empty if the request selects all keys of a change
+	OnlyKey string         // set if Keys is a single key
 
-	Body     planning.Source
+	Body     undo.Source
 	Revision int64
 	At       time.Time
-	Change   planning.Range
+	Change   undo.Range
 
 	BaseRevision int64 // of a plan that the user has confirmed; zero means the current revision
 	HasTimeout   bool  // the client has chosen the request's deadline
 }
 
 // Prepare sets the base, and returns the source. Neither keeps the history in memory.
-func (u *Finder) Prepare() (planning.Source, error) {
+func (u *Finder) Prepare() (undo.Source, error) {
 	var state *kv.State
 	err := u.Request.Read(func(ctx context.Context) error {
 		return u.Store.Read(ctx, frontend.ReadOptions{ShowHidden: u.Request.SeesHidden()}, true, func(v *kv.View) error {
@@ -108,7 +108,7 @@ func futureRevision(revision, current int64) error {
 }
 
 // complete adds the keys that the undo deletes to a source that has all selected keys of one moment.
-func (u *Finder) complete(source planning.Source) planning.Source {
+func (u *Finder) complete(source undo.Source) undo.Source {
 	if !u.Delete {
 		return source
 	}
@@ -116,7 +116,7 @@ func (u *Finder) complete(source planning.Source) planning.Source {
 }
 
 // fromMoment returns the keys at the revision or time in the request.
-func (u *Finder) fromMoment(state *kv.State) (planning.Source, error) {
+func (u *Finder) fromMoment(state *kv.State) (undo.Source, error) {
 	h := state.History()
 	revision := u.Revision
 	at := u.At
@@ -139,11 +139,11 @@ func (u *Finder) fromMoment(state *kv.State) (planning.Source, error) {
 	}
 	u.Plan.Revision = revision
 	u.Plan.Time = h.Time(revision)
-	return u.complete(planning.FromView(old, u.Keys)).Changed(u.Base, u.Stop)
+	return u.complete(undo.FromView(old, u.Keys)).Changed(u.Base, u.Stop)
 }
 
 // fromChange returns the keys before the change in the request.
-func (u *Finder) fromChange(h history.History) (planning.Source, error) {
+func (u *Finder) fromChange(h history.History) (undo.Source, error) {
 	change := u.Change
 	switch {
 	case change.Last > h.Revision():
@@ -169,7 +169,7 @@ func (u *Finder) fromChange(h history.History) (planning.Source, error) {
 }
 
 // before returns the keys of a log as they were before a range of revisions that is in the history.
-func (u *Finder) before(log *planning.Log, change planning.Range) (source planning.Source, err error) {
+func (u *Finder) before(log *undo.Log, change undo.Range) (source undo.Source, err error) {
 	u.Plan.Revision = change.First - 1
 	u.Plan.Time = log.History.Time(u.Plan.Revision)
 	u.Plan.Change, source, err = log.Before(change)
@@ -184,7 +184,7 @@ func (u *Finder) before(log *planning.Log, change planning.Range) (source planni
 }
 
 // lookUp finds the change to undo for a request that selects only keys. It never guesses.
-func (u *Finder) lookUp(state *kv.State) (planning.Source, error) {
+func (u *Finder) lookUp(state *kv.State) (undo.Source, error) {
 	log, err := u.Changes(state.History())
 	if err != nil {
 		return nil, err
@@ -203,19 +203,19 @@ func (u *Finder) lookUp(state *kv.State) (planning.Source, error) {
 
 // beforeLatestChange returns a single key before its latest change. If that change created the key, the user may not
 // know it, so the key is deleted only with delete=true.
-func (u *Finder) beforeLatestChange(log *planning.Log, revision int64, created bool) (planning.Source, error) {
-	source, err := u.before(log, planning.Range{First: revision, Last: revision})
+func (u *Finder) beforeLatestChange(log *undo.Log, revision int64, created bool) (undo.Source, error) {
+	source, err := u.before(log, undo.Range{First: revision, Last: revision})
 	if err != nil || !created || u.Delete {
 		return source, err
 	}
 	u.Overwrite = false // it would delete the key too
-	missing := planning.Version{Key: u.OnlyKey}
-	return func(visit func(*planning.Version) error) error { return visit(&missing) }, nil
+	missing := undo.Version{Key: u.OnlyKey}
+	return func(visit func(*undo.Version) error) error { return visit(&missing) }, nil
 }
 
 // fromCandidates returns the keys before a candidate delete if the choice is unambiguous. Otherwise, the plan only
 // lists the candidates or, if there are none, suggests a backup.
-func (u *Finder) fromCandidates(state *kv.State, log *planning.Log) (planning.Source, error) {
+func (u *Finder) fromCandidates(state *kv.State, log *undo.Log) (undo.Source, error) {
 	found, err := log.Candidates(u.Base)
 	if err != nil {
 		return nil, err
@@ -245,7 +245,7 @@ func (u *Finder) fromCandidates(state *kv.State, log *planning.Log) (planning.So
 }
 
 // noKeys is the source of a plan that only says what the user can choose.
-func noKeys(func(*planning.Version) error) error { return nil }
+func noKeys(func(*undo.Version) error) error { return nil }
 
 func (u *Finder) warnOfOlderChanges(h history.History) {
 	start := fmt.Sprint("revision ", h.Compacted()+1)
