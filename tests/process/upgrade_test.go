@@ -113,7 +113,7 @@ const nextWrites = "writes the new command"
 
 // nextEdits turn the current source into the next version, which has another number for puts.
 var nextEdits = []harness.Edit{
-	{File: "../../internal/base/membership/table.go", Before: `(?m)^(const Level = \d+)$`, After: `$1 + 1`},
+	{File: "../../internal/base/membership/level.go", Before: `(?m)^(const Level = \d+)$`, After: `$1 + 1`},
 	{File: "../../internal/data/kv/operations.go", Before: `(?m)^var operations = .*\{$`, After: `
 func init() {
 	operations[99] = operations[OpPut]

@@ -102,11 +102,6 @@ type TableChange struct {
 	Was *Member `json:"was,omitempty"`
 }
 
-// Level is the highest feature level that this binary supports. Increase it when something is added to the log or to
-// messages that binaries of the previous level would ignore: a command (kv.Command.Level), a field or version of a
-// TableChange, or a request between members.
-const Level = 3
-
 // ChangeVersion is the only version of changes that this program creates and accepts.
 const ChangeVersion = 1
 

@@ -184,6 +184,27 @@ func Present[T any](c *Coder, v **T) bool {
 	return there
 }
 
+// Addition is a group of fields that a later version has appended to an encoding.
+type Addition struct {
+	Used bool // The fields have values that earlier versions cannot represent. Decoding ignores Used.
+	Code func(*Coder)
+}
+
+// Additions codes groups at the end of an encoding, oldest first. It omits the unused groups after the last used one, so
+// that a value has its earlier encoding until it needs a new field.
+func Additions(c *Coder, groups ...Addition) {
+	for i, group := range groups {
+		present := c.Remaining() > 0
+		if !c.reading {
+			present = slices.ContainsFunc(groups[i:], func(a Addition) bool { return a.Used })
+		}
+		if !present {
+			return
+		}
+		group.Code(c)
+	}
+}
+
 // End returns the first error. Data that remains after decoding is an error, too.
 func (c *Coder) End() error {
 	if c.err == nil && len(c.b) > 0 {

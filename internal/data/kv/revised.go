@@ -6,16 +6,8 @@ import (
 	"pontoon/internal/data/codec"
 )
 
-// Feature level 2 has revised some rules. Logs of level 1 must replay as before, so the new rules apply only to
-// commands that have Command.Revised:
-//
-//   - A user may renew the lease of another client (State.mayRenew).
-//   - The first renewal of a granted lease needs no log entry (leases.grant).
-//   - Deleting a token revokes its certificates permanently (revocations).
-//   - Unchecked passwords are dropped when the state begins to require tokens (State.requireTokens).
-//   - The history records which revisions belong to one undo, restore or import (Command.Series).
-
-// RevisedLevel is the feature level of revised commands.
+// RevisedLevel is the feature level of commands with Command.Revised. Logs of level 1 must replay as before, so only
+// these commands follow the rules that membership.Level lists for the bit. Do not add a rule to it.
 const RevisedLevel = 2
 
 // revisedBit marks a revised command in the log. It is added to the Op, so older members report an unknown operation.

@@ -35,12 +35,8 @@ func (r *revocations) drop(name string) {
 	}
 }
 
-// code must come last in its part of a snapshot. It writes nothing if there are no names, as at level 1.
 func (r *revocations) code(c *codec.Coder) {
 	names := r.byName.Keys()
-	if len(names) == 0 && (!c.Decoding() || c.Remaining() == 0) {
-		return
-	}
 	codec.List(c, &names, func(name *string) {
 		wall, _ := r.byName.Get(*name)
 		c.String(name)

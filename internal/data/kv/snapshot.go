@@ -79,7 +79,7 @@ func (s *State) codeTotals(c *codec.Coder, retention *history.Retention) {
 	c.Bool(&retention.Shortened)
 	c.Bool(&retention.ShortenedForDisk)
 	codec.Number(c, &s.tokens.revision)
-	s.tokens.revoked.code(c)
+	codec.Additions(c, codec.Addition{Used: s.tokens.revoked.byName.Len() > 0, Code: s.tokens.revoked.code})
 }
 
 // digest is a hash in a part of its own.
