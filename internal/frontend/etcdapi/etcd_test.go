@@ -404,6 +404,7 @@ func TestErrorsAreTranslated(t *testing.T) {
 		errs.IdempotencyMismatch, errs.IdempotencyExpired, errs.TooManyIdempotencyKeys,
 		errs.TokenExists, errs.TokenNotFound, errs.TooManyTokens, errs.HostNotAllowed, errs.CrossOrigin,
 		errs.PathNotFound, errs.AmbiguousPath, errs.MethodNotAllowed, errs.Incomplete, errs.Unprotected,
+		errs.NotAwaitingRestore, errs.RestoreSuperseded,
 	}
 	n := newTestNode()
 	n.start(t)
