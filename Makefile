@@ -112,7 +112,7 @@ compare: ## measure etcd and Pontoon, and print the figures of docs/performance.
 	$(if $(RUN),,$(MAKE) compare-pauses compare-features)
 
 compare-pauses: ## a part of compare: time the pauses of a swap from etcd, and of an upgrade from format 12
-	go test -C tests/etcd/swap -v -count=3 -run '^TestRollingSwap$$'
+	go test -C tests/etcd/swap -tags long -v -count=1 -run '^TestPause$$'
 	$(MAKE) bench BENCH=LeaveFormat12 PKG=./internal/data/kv
 
 compare-features: ## the last part of compare: time each feature beside etcd; FEATURES='-only leases' selects some
