@@ -157,7 +157,8 @@ func (a *app) patroniCommand(scope string) *exec.Cmd {
 	}
 	cmd := p.command(0)
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGTERM // pontoontest.Run does not guard a command with these attributes
-	a.life.Cleanup(func() { // Patroni leaves PostgreSQL running if it is stopped during its first start
+	// Patroni leaves PostgreSQL running if it is stopped during its first start.
+	a.life.Cleanup(func() {
 		if _, err := os.Stat(filepath.Join(cmd.Dir, "data", "postmaster.pid")); err == nil {
 			p.must(syscall.Kill(p.postgresPID(0), syscall.SIGQUIT))
 		}
