@@ -10,6 +10,9 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
+// stopClock stops the page's clock, so that a result cannot depend on the speed of the machine.
+const stopClock = "Date.now = (now => () => now)(Date.now()), true"
+
 // editStatus passes each status of the page's member through window.edit, if that exists.
 const editStatus = `{
 	const direct = fetch;
@@ -26,6 +29,7 @@ func TestConsoleJoiningMember(t *testing.T) {
 	b := fakeConsole(t, "small", 1280, 800)
 	b.click("#to-cluster", "")
 	b.waitForText("#verdict", "All three members are up")
+	b.eval(stopClock) // the pause after a failed request never ends
 	b.eval(editStatus + `
 		const answer = fetch;
 		window.fetch = async (url, options) => url.endsWith('member=3') && window.isLearner
@@ -35,7 +39,6 @@ func TestConsoleJoiningMember(t *testing.T) {
 			if (isLearner) Object.assign(status.peers.find(peer => peer.id === 3), {role: 'learner', active: false});
 			return status;
 		};
-		Date.now = (now => () => now)(Date.now()); // the pause after a failed request never ends
 		true`)
 	b.waitForText("#problems", "Member 3 is not responding")
 	b.waitForText("#verdict", "Both voters are up")
@@ -67,7 +70,7 @@ func TestConsoleRunningLearner(t *testing.T) {
 func TestConsoleLinksFollowMembers(t *testing.T) {
 	t.Parallel()
 	s := consoleCluster(t, 3)
-	b := newTab(t, 1280, 800, "Date.now = (now => () => now)(Date.now())") // no periodic update is ever due
+	b := newTab(t, 1280, 800, stopClock) // no periodic update is ever due
 	b.open(s.Procs[1].URL + "/#cluster")
 	b.waitForLinks(2)
 	s.Procs[1].Want(http.StatusNoContent, "POST", "/4", s.Peer(4))

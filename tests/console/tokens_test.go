@@ -68,7 +68,7 @@ func TestConsoleTokens(t *testing.T) {
 // A cluster without tokens accepts any text as a token. The page does not pretend that this is a login.
 func TestConsoleLoginWithoutTokens(t *testing.T) {
 	t.Parallel()
-	b := newTab(t, 1280, 800)
+	b := newTab(t, 1280, 800, stopClock) // the message stays
 	b.open(consoleCluster(t, 1).Procs[1].URL + "/#login")
 	b.logIn("anything")
 	b.waitForText("#notice", "this cluster has no tokens")
@@ -112,7 +112,7 @@ func TestConsoleLogoutWithoutMember(t *testing.T) {
 	s := consoleCluster(t, 3)
 	token := adminToken(s.Procs[1])
 	admin := s.Procs[2].As(token)
-	admin.WaitForStatus(http.StatusCreated, "PUT", "/v1/kv/k", "a stored value")
+	s.Procs[1].As(token).Put("k", "a stored value")
 	b := newTab(t, 1280, 800)
 	b.open(s.Procs[1].URL)
 	b.logIn(token)

@@ -32,7 +32,7 @@ export function lock(problem) {
 function removeData() {
   document.body.classList.add('locked');
   for (const dialog of document.querySelectorAll('dialog')) dialog.close();
-  removedViews.append(...document.querySelectorAll('#keys-view, #cluster-view, #notice, #undone, dialog'));
+  removedViews.append(...document.querySelectorAll('#keys-view, #cluster-view, #awaiting, #notice, #undone, dialog'));
   interruptWatch();
 }
 
@@ -101,7 +101,7 @@ async function responds(url) {
 async function logIn(event) {
   event.preventDefault();
   const token = tokenInput.value.trim();
-  if (!(await isOwnConsoleUp())) return;
+  if (currentMember.status && !(await isOwnConsoleUp())) return; // without a status, the page knows no other member
   sessionStorage.setItem('token', token);
   if (location.hash === '#login') window.history.replaceState(null, '', $('to-keys').getAttribute('href'));
   keepDraftsForReload();
