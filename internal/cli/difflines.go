@@ -14,25 +14,41 @@ import (
 // This file makes sure that different texts never look equal in a review.
 
 // showDiffLines returns the lines of a diff with their invisible characters escaped. They are followed by a note for
-// each line that looks like the one that it replaces.
+// each added line that looks like a removed one.
 func showDiffLines(lines []string) []string {
 	var shown, notes, removed []string
+	byOutline := map[string]string{} // finds a removed line even if it has moved, or others have been inserted
+	for _, line := range lines {
+		if line[0] == '-' {
+			byOutline[outline(line[1:])] = line[1:]
+		}
+	}
 	for _, line := range lines {
 		shown = append(shown, escapeInvisible(line))
-		switch {
+		switch text := line[1:]; {
 		case line[0] == '-':
-			removed = append(removed, line[1:])
-		case line[0] == '+' && len(removed) > 0:
-			if looksAlike(escapeInvisible(removed[0]), escapeInvisible(line[1:])) {
-				notes = append(notes, fmt.Sprintf("Note: %+q becomes %+q", removed[0], line[1:]))
+			removed = append(removed, text)
+		case line[0] == '+':
+			old, found := byOutline[outline(text)]
+			if len(removed) > 0 {
+				if !found || looksAlike(removed[0], text) {
+					old = removed[0]
+					found = true
+				}
+				removed = removed[1:]
 			}
-			removed = removed[1:]
+			if found && looksAlike(old, text) {
+				notes = append(notes, fmt.Sprintf("Note: %+q becomes %+q", old, text))
+			}
 		case line[0] != '\\': // that line only says that a line break is missing
 			removed = nil
 		}
 	}
 	return append(shown, notes...)
 }
+
+// outline returns a line in normal form, and with single spaces between its words.
+func outline(line string) string { return strings.Join(strings.Fields(norm.NFKC.String(line)), " ") }
 
 // escapeInvisible puts each escape sequence between ⟨ and ⟩, and escapes ⟨ too. So no text can imitate an escape
 // sequence, and backslashes can stay as they are.
@@ -59,6 +75,7 @@ func isInvisible(r rune) bool {
 func looksAlike(a, b string) bool {
 	hasTab := strings.Contains(a, "\t") || strings.Contains(b, "\t")
 	appearance := func(line string) []rune {
+		line = escapeInvisible(line)
 		if hasTab {
 			line = strings.Join(strings.Fields(line), " ")
 		}

@@ -24,6 +24,15 @@ func TestDifferentLinesLookDifferent(t *testing.T) {
 	}
 }
 
+func TestSimilarLinesApart(t *testing.T) {
+	for _, lines := range []string{"-a |+new|+a", "-old|-a |+a", "+a| same|-a "} {
+		got := showDiffLines(strings.Split(lines, "|"))
+		if want := `Note: "a " becomes "a"`; len(got) != 4 || got[3] != want {
+			t.Errorf("%q is shown as %q, want %s at the end", lines, got, want)
+		}
+	}
+}
+
 func TestPrintableKey(t *testing.T) {
 	for key, want := range map[string]string{
 		"p/é b":     "p/é b",
