@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,6 +12,7 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/cli/keyfiles"
+	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
 )
 
@@ -117,7 +117,7 @@ func (m *match) open(name string, from *sourceFlags) (io.ReadCloser, error) {
 	case name != "-" && !backup.InBucket(name):
 		if info, err := os.Stat(name); err == nil && info.IsDir() {
 			target := keyfiles.Target{Prefix: m.prefix, Delete: m.options.Delete, List: m.storedKeys}
-			m.source = keyfiles.FromDirectory(m.Context(), filepath.Clean(name), target)
+			m.source = keyfiles.FromDirectory(m.Context(), name, target)
 			return nil, nil
 		}
 	}
@@ -176,7 +176,7 @@ func (m *match) send(o client.ApplyOptions, sent io.Writer) (api.Applied, error)
 	default: // the member has not needed the rest
 	}
 	if e, is := errors.AsType[*client.Error](err); is && !m.canRestore {
-		e.Hint, _, _ = strings.Cut(e.Hint, ", or load ") // a member cannot know what kind of source it has received
+		e.Hint = strings.TrimSuffix(e.Hint, undo.RestoreHint) // a member cannot know what kind of source it has received
 	}
 	return done, err
 }

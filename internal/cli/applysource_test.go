@@ -29,6 +29,19 @@ func TestApplyInWorkTree(t *testing.T) {
 	u.run("get p/d/y.key", "^generated")
 }
 
+// As in a shell, .. after a link is the parent of the link's target.
+func TestSourceBesideLinkTarget(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	dir := t.TempDir()
+	writeFiles(t, dir, map[string]string{"releases/1/x": "", "releases/c/a": "right", "c/a": "wrong"})
+	if err := os.Symlink("releases/1", filepath.Join(dir, "current")); err != nil {
+		t.Fatal(err)
+	}
+	u.succeed("apply " + oneWord(dir+"/current/../c") + " --prefix p/ --yes")
+	u.run("get p/a", "^right")
+}
+
 func TestFromPrefix(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)

@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 
 	"pontoon/api"
 	"pontoon/internal/base/shell"
@@ -22,6 +24,8 @@ const (
 	gitDir     = ".git"
 	gitKeep    = ".gitkeep" // by convention, it only makes Git keep an empty directory
 	volumeData = "..data"   // in a volume of Kubernetes, the link to the current files
+
+	separator = string(filepath.Separator)
 )
 
 var lfsPointer = regexp.MustCompile(`^version https://git-lfs\.github\.com/spec/v1\r?\n(ext-.*\n)*oid sha256:`)
@@ -48,6 +52,7 @@ func FromDirectory(ctx context.Context, dir string, target Target) Source {
 
 		r := directoryReader{ctx: ctx, dir: dir, Target: target, visit: visit, note: note}
 		r.ignored = map[string]bool{}
+		r.absent = map[string]bool{}
 		r.empty = map[string]bool{}
 		if err := r.readFolder(root, "", false); err != nil {
 			return 0, err
@@ -67,6 +72,7 @@ type directoryReader struct {
 	value   bytes.Buffer
 	files   int             // other than .gitkeep
 	ignored map[string]bool // files, and repositories that are ignored as a whole
+	absent  map[string]bool // the results of sparseFiles that have not been found
 	empty   map[string]bool // folders; only with Delete
 }
 
@@ -83,13 +89,9 @@ func (r *directoryReader) readFolder(dir *os.Root, folder string, inWorkTree boo
 
 	// Git does not look into submodules and nested repositories, so each is asked separately.
 	if isTop := len(entries) < len(all); isTop || folder == "" {
-		var names []string
-		names, inWorkTree, err = ignoredFiles(r.ctx, filepath.Join(r.dir, folder), isTop)
+		inWorkTree, err = r.askGit(folder, isTop)
 		if err != nil {
 			return err
-		}
-		for _, name := range names {
-			r.ignored[folder+name] = true
 		}
 	}
 
@@ -98,6 +100,7 @@ func (r *directoryReader) readFolder(dir *os.Root, folder string, inWorkTree boo
 	}
 	for _, e := range entries {
 		name := folder + e.Name()
+		delete(r.absent, name)
 		switch {
 		case r.ignored[name], e.IsDir() && r.ignored[name+"/"]:
 			r.note(ignoredByGit, r.Prefix+name)
@@ -120,11 +123,28 @@ func (r *directoryReader) readFolder(dir *os.Root, folder string, inWorkTree boo
 	return nil
 }
 
+// askGit records the files below a folder that Git ignores, and those that may not be checked out.
+func (r *directoryReader) askGit(folder string, isTop bool) (inWorkTree bool, err error) {
+	dir := r.dir + separator + folder // filepath.Join would resolve .. before the links in r.dir
+	ignored, inWorkTree, err := ignoredFiles(r.ctx, dir, isTop)
+	if err != nil || !inWorkTree {
+		return false, err
+	}
+	for _, name := range ignored {
+		r.ignored[folder+name] = true
+	}
+	sparse, err := sparseFiles(r.ctx, dir)
+	for _, name := range sparse {
+		r.absent[folder+name] = true
+	}
+	return true, err
+}
+
 // linkError refuses a link inside the source. In a pull request, one could make the preview print the pipeline's
 // credentials.
 func (r *directoryReader) linkError(name string) error {
 	hint := "use the file or directory itself"
-	data := filepath.Join(r.dir, volumeData)
+	data := strings.TrimSuffix(r.dir, separator) + separator + volumeData
 	if _, err := os.Stat(data); err == nil {
 		hint = "for a ConfigMap or Secret volume, use " + shell.Quote(data)
 	}
@@ -136,12 +156,15 @@ func (r *directoryReader) linkError(name string) error {
 func (r *directoryReader) checkComplete() error {
 	const keepIgnored = "to deploy ignored files, add them with git add --force, or generate all files in a directory " +
 		"that is itself ignored"
+	for _, name := range slices.Sorted(maps.Keys(r.absent)) {
+		r.note(notCheckedOut, r.Prefix+name)
+	}
 	switch {
 	case r.files == 0 && len(r.ignored) > 0:
 		return errors.New("the directory has no files, except for some that Git ignores\n" + keepIgnored)
 	case r.files == 0:
 		return errors.New("the directory has no files")
-	case len(r.ignored)+len(r.empty) == 0:
+	case len(r.ignored)+len(r.absent)+len(r.empty) == 0:
 		return nil
 	}
 
@@ -158,6 +181,10 @@ func (r *directoryReader) checkComplete() error {
 			return fmt.Errorf("the file %q is ignored by Git, but the key %q exists\n%s; if the key was published by mistake, "+
 				"delete it with pontoon del", name, e.Key, keepIgnored)
 		}
+		if r.Delete && r.isAbsent(name) {
+			return fmt.Errorf("the file %q is not checked out, so --delete would remove the key %q\n"+
+				"add it to the sparse checkout with git sparse-checkout add, or omit --delete", name, e.Key)
+		}
 		if folder := folderAmong(r.empty, name); folder != "" {
 			return fmt.Errorf("the directory %q is empty, so --delete would remove keys such as %q\n"+
 				"if it is a submodule, run git submodule update --init --recursive; to delete its keys, remove the directory",
@@ -165,6 +192,16 @@ func (r *directoryReader) checkComplete() error {
 		}
 	}
 	return nil
+}
+
+// isAbsent reports whether a sparse checkout lacks a file, or a submodule that would contain it.
+func (r *directoryReader) isAbsent(name string) bool {
+	for end, c := range name {
+		if c == '/' && r.absent[name[:end]] {
+			return true
+		}
+	}
+	return r.absent[name]
 }
 
 // folderAmong returns the folder of a set that contains name at any depth, or "".

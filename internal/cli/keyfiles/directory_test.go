@@ -122,6 +122,7 @@ func TestIgnoredFiles(t *testing.T) {
 
 func TestIncompleteDirectory(t *testing.T) {
 	const pointer = `version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 12345\n`
+	const sparse = "file c/d/b c/e/b; commit; git sparse-checkout set --cone c/e"
 	for _, tt := range []directoryTest{
 		{
 			name:   "missing submodule",
@@ -134,6 +135,20 @@ func TestIncompleteDirectory(t *testing.T) {
 		{name: "empty, without --delete", script: "mkdir c/e", stored: "e/b", keep: true, want: "a"},
 		{name: "empty, with keys that stay", script: "mkdir c/e", stored: "e/ e/lock* else removed/b", want: "a"},
 		{name: "emptied on purpose", script: "file c/e/.gitkeep", stored: "e/b", want: "a e/.gitkeep"},
+		{name: "sparse", script: sparse, stored: "a d/b", want: `error: the file "d/b" is not checked out.*git sparse-checkout add.*`},
+		{name: "sparse index", script: sparse + " --sparse-index", stored: "d/b", want: "error: .*not checked out.*"},
+		{
+			name:   "sparse, without a submodule",
+			script: addSubmodule + "git clone -q --sparse . ../clone; git -C ../clone sparse-checkout set --no-cone /c/a",
+			dir:    "../clone/c",
+			stored: "lib/b",
+			want:   "error: .*not checked out.*",
+		},
+		{name: "sparse, without --delete", script: sparse, stored: "d/b", keep: true, want: "a e/b"},
+		{name: "sparse, with other keys", script: sparse, stored: "d/b* d/removed", want: "a e/b"},
+		{name: "sparse, around the source", script: sparse, dir: "c/e", stored: "b d/b", want: "b"},
+		{name: "skipped but present", script: "git update-index --skip-worktree c/a", stored: "a", want: "a"},
+		{name: "deleted but not staged", script: "file c/b; commit; rm c/b", stored: "b", want: "a"},
 		{name: "only .gitkeep", script: "file e/.gitkeep e/d/.gitkeep", dir: "e", want: "error: the directory has no files"},
 		{name: "LFS pointer", script: "printf '" + pointer + "' >c/b", want: `error: "b" is a Git LFS pointer.*`},
 		{name: "text about LFS", script: "printf 'like " + pointer + "' >c/b", want: "a b=like .*"},
@@ -157,13 +172,19 @@ func TestLinks(t *testing.T) {
 		{name: "into a work tree", script: "ln -s repo ../current", workDir: "..", dir: "current/c", want: "a"},
 		{name: "absolute", script: "mkdir ../w; ln -s ../repo/c ../w/l", workDir: "../w", dir: "ROOT/w/l", want: "a"},
 		{name: "untracked", script: "file ../out/b; ln -s ../out l", dir: "l", want: "b"},
+		{name: "parent of a link", script: "file d/e/x d/c/b d/c/.env; ln -s d/e l", dir: "l/../c/", want: "b"},
 		{name: "tracked", script: "ln -s c l; commit", dir: "l", want: "a"},
+		{name: "tracked, into a submodule", script: "file ../lib/d/e; " + addSubmodule + "ln -s c/lib/d l; commit", dir: "l", want: "e"},
 
 		{name: "tracked, out of the work tree", script: "file ../x/d/b; ln -s ../x l; commit", dir: "l/d", want: refused},
+		{name: "tracked, with a slash", script: "file ../x/b; ln -s ../x l; commit", dir: "l/./", want: refused},
+		{name: "tracked, before ..", script: "file ../x/d/b ../x/c/b; ln -s ../x/d l; commit", dir: "l/../c", want: refused},
 		{name: "tracked, absolute", script: "file ../x/b; ln -s ../x l; commit", dir: "ROOT/repo/l", want: "error: .* a commit .*"},
 		{name: "tracked, to .git", script: "ln -s .git l; commit", dir: "l", want: refused},
 		{name: "tracked, to ignored files", script: "file build/token; ln -s build l; commit", dir: "l", want: refused},
 		{name: "tracked, to untracked files", script: "ln -s c l; commit; file c/token", dir: "l", want: refused},
+		{name: "untracked files in a submodule", script: addSubmodule + "ln -s c/lib l; commit; file l/x", dir: "l", want: refused},
+		{name: "tracked, to another repository", script: addSubmodule + "ln -s ../lib l; commit", dir: "l", want: refused},
 		{name: "no git, outward", script: "file ../x/b; ln -s ../x l", env: noGit, dir: "l", want: refused},
 		{name: "no git, to the working directory", script: "ln -s . l", env: noGit, dir: "l", want: refused},
 		{name: "no git, to .git", script: "ln -s .git l", env: noGit, dir: "l", want: refused},

@@ -69,26 +69,40 @@ func ignoredFiles(ctx context.Context, dir string, isTop bool) (names []string, 
 	return nil, false, err
 }
 
-// checkLinks checks the symbolic links in the path of a directory, which must be clean. Most are part of the machine's
-// setup. But a pull request can replace the source with a link, so that the preview prints the pipeline's credentials.
+// sparseFiles returns the files and submodules below dir that Git would commit even if they are not in the work tree,
+// as in a sparse checkout.
+func sparseFiles(ctx context.Context, dir string) (names []string, err error) {
+	tracked, err := git(ctx, dir, "ls-files", "-z", "-t")
+	for _, item := range tracked {
+		if name, isSkipped := strings.CutPrefix(item, "S "); isSkipped {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}
+
+// checkLinks checks the symbolic links in the path of a directory. Most are part of the machine's setup. But a pull
+// request can replace the source with a link, so that the preview prints the pipeline's credentials.
 func checkLinks(ctx context.Context, dir string) error {
-	var links []string
-	start := dir // becomes the root, the working directory, or one of its parents
-	for ; start != filepath.Dir(start) && filepath.Base(start) != ".."; start = filepath.Dir(start) {
-		info, err := os.Lstat(start)
+	start := filepath.Clean(dir) // becomes the root, the working directory, or one of its parents
+	for start != filepath.Dir(start) && filepath.Base(start) != ".." {
+		start = filepath.Dir(start)
+	}
+	for { // dir is not cleaned, because that would drop a link that is followed by ..
+		dir = strings.TrimRight(dir, "/"+separator)
+		parent, name := filepath.Split(dir)
+		if name == "" {
+			return nil
+		}
+		info, err := os.Lstat(dir)
+		if err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			err = checkLink(ctx, dir, start)
+		}
 		if err != nil {
 			return err
 		}
-		if info.Mode()&fs.ModeSymlink != 0 {
-			links = append(links, start)
-		}
+		dir = parent
 	}
-	for _, link := range links {
-		if err := checkLink(ctx, link, start); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // checkLink accepts a tracked link only if it leads to tracked files. Without a work tree, the origin of a link is
@@ -98,7 +112,8 @@ func checkLink(ctx context.Context, link, start string) error {
 	if err != nil {
 		return err
 	}
-	tracked, err := git(ctx, filepath.Dir(link), "ls-files", "-z", "--", ":(literal)"+filepath.Base(link))
+	parent, name := filepath.Split(link)
+	tracked, err := git(ctx, parent, "ls-files", "-z", "--", ":(literal)"+name)
 	isSafe := false
 	switch {
 	case errors.Is(err, errNoWorkTree):
@@ -114,16 +129,24 @@ func checkLink(ctx context.Context, link, start string) error {
 	case len(tracked) == 0:
 		isSafe = true
 	default:
-		// This fails for a target outside the work tree, and marks untracked files with a question mark.
-		files, err := git(ctx, filepath.Dir(link), "ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard",
-			"--", ":(literal)"+target)
-		isSafe = err == nil && len(files) > 0 && !slices.ContainsFunc(files, func(f string) bool { return f[0] == '?' })
+		isSafe = isCommitted(ctx, parent, target)
 	}
 	if !isSafe {
 		return fmt.Errorf("%q is a symbolic link that a commit could have pointed at private files; "+
 			"if you trust it, name its target, %q", link, target)
 	}
 	return nil
+}
+
+// isCommitted reports whether the work tree of dir, or one of its submodules, tracks files below target, and ignores all
+// others there. The first command fails for a target outside the work tree.
+func isCommitted(ctx context.Context, dir, target string) bool {
+	tracked, err := git(ctx, dir, "ls-files", "-z", "--recurse-submodules", "--", ":(literal)"+target)
+	if err != nil || len(tracked) == 0 {
+		return false
+	}
+	untracked, err := git(ctx, target, "ls-files", "-z", "--others", "--exclude-standard")
+	return err == nil && len(untracked) == 0
 }
 
 // realPath returns the absolute path of a file, without symbolic links.
@@ -133,7 +156,7 @@ func realPath(name string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		name = workDir + string(filepath.Separator) + name // filepath.Abs would resolve .. before the links in workDir
+		name = workDir + separator + name // filepath.Abs would resolve .. before the links in workDir
 	}
 	return filepath.EvalSymlinks(name)
 }

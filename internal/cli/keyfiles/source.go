@@ -5,7 +5,7 @@
 //	foreign.go          the output of Consul and etcdctl
 //	sort.go             the order that a restore needs
 //	directory.go        directories with one file for each key
-//	git.go              which files Git ignores, and which links a commit could have made
+//	git.go              which files Git ignores or has not checked out, and which links a commit could have made
 //	directorywriter.go  exports into a directory
 //	notes.go            what a source has left out
 //	controls.go         JSON that is safe to print

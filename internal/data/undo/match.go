@@ -229,6 +229,9 @@ func (m *Match) checkRevision(s *kv.State, since int64) error {
 	return failure
 }
 
+// RestoreHint ends the hint for a change that is too large. A client removes it if restore cannot read its source.
+const RestoreHint = ", or load the file with pontoon restore, which is not atomic"
+
 // txnSize is the size of a transaction in bytes.
 type txnSize int64
 
@@ -252,7 +255,7 @@ func (m *Match) count(size *txnSize, v *Version) error {
 		return &errs.Error{
 			Err:    errs.TooLarge,
 			Detail: "the change is too large: one transaction is limited to " + humanize.IBytes(uint64(m.MaxBytes)),
-			Hint:   "apply the subfolders one at a time, or load an export with pontoon restore, which is not atomic",
+			Hint:   "apply the subfolders one at a time" + RestoreHint,
 		}
 	}
 	return nil
