@@ -172,7 +172,7 @@ func TestLinks(t *testing.T) {
 		{name: "into a work tree", script: "ln -s repo ../current", workDir: "..", dir: "current/c", want: "a"},
 		{name: "absolute", script: "mkdir ../w; ln -s ../repo/c ../w/l", workDir: "../w", dir: "ROOT/w/l", want: "a"},
 		{name: "untracked", script: "file ../out/b; ln -s ../out l", dir: "l", want: "b"},
-		{name: "parent of a link", script: "file d/e/x d/c/b d/c/.env; ln -s d/e l", dir: "l/../c/", want: "b"},
+		{name: "parent of a link", script: "file d/e/x d/c/b d/c/x.pem; ln -s d/e l", dir: "l/../c/", want: "b"},
 		{name: "tracked", script: "ln -s c l; commit", dir: "l", want: "a"},
 		{name: "tracked, into a submodule", script: "file ../lib/d/e; " + addSubmodule + "ln -s c/lib/d l; commit", dir: "l", want: "e"},
 

@@ -18,7 +18,7 @@ func TestReview(t *testing.T) {
 
 	for name, changes := range map[string][]Change{
 		"fewer changes":    reviewed[:1],
-		"another value":    {reviewed[0], write("p/b", "guess", 0)},
+		"another value":    {reviewed[0], write("p/b", "sesame", 0)},
 		"another key":      {reviewed[0], write("q/b", "secret", 0)},
 		"another version":  {write("p/a", "", 3), reviewed[1]},
 		"a delete instead": {{Before: reviewed[0].Before, After: &Version{Key: "p/a"}}, reviewed[1]},
