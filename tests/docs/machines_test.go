@@ -166,7 +166,7 @@ func TestDowngradeGuide(t *testing.T) {
 	s.run("token create web")
 	s.do("cp pontoon pontoon-older")
 
-	steps := s.section("operations", "Downgrade after the feature level has risen")
+	steps := s.section("runbook", "Downgrade after the feature level has risen")
 	s.do(steps[0])
 	s.runOnEach(steps[1])
 	s.start(1, 2, 3)
