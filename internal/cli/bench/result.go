@@ -13,7 +13,7 @@ import (
 	"pontoon/client"
 )
 
-// Result is the result of a run. docs/operations.md explains the fields of its JSON.
+// Result is the result of a run, and the output of --json.
 type Result struct {
 	Options         Options            `json:"options"`
 	MeasuredSeconds float64            `json:"measured_seconds"` // until the last request finished
@@ -22,7 +22,7 @@ type Result struct {
 	OpsPerSecond    float64            `json:"ops_per_second"`
 	Endpoints       map[string]int64   `json:"endpoints"`   // Ops by the HOST:PORT that responded
 	ErrorCount      int64              `json:"error_count"` // requests that failed despite any retries
-	Errors          map[string]int64   `json:"errors"`      // ErrorCount by error code
+	Errors          map[string]int64   `json:"errors"`      // ErrorCount by error code, no_response or invalid_response
 	Retries         int64              `json:"retries"`     // attempts other than the first of each request
 	Unsent          int64              `json:"unsent"`      // requests that were due, but for which no client was free
 	Latency         map[string]Latency `json:"latency"`     // of Ops, by "put" and "get"
