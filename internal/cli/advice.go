@@ -158,6 +158,9 @@ func (s survey) compareFlags() {
 
 	for i, m := range s {
 		for _, flag := range slices.Sorted(maps.Keys(m.status.Flags)) {
+			if flag == config.MaxLevelFlag { // upgradeAdvice covers it
+				continue
+			}
 			own := value(m.status, flag)
 			known := slices.DeleteFunc(s.statuses(), func(o api.Status) bool {
 				_, has := o.Flags[flag]

@@ -21,6 +21,7 @@ import (
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/frontend/fairshare"
 	"pontoon/internal/testing/effort"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/storetest"
 )
 
@@ -213,7 +214,7 @@ func (n *testNode) startAs(t testing.TB, node Node, changes ...func(*frontend.Li
 // dial returns a client of the node, with the given additional configuration.
 func (n *testNode) dial(t testing.TB, c clientv3.Config) *clientv3.Client {
 	t.Helper()
-	c.Endpoints, c.Logger, c.DialTimeout = []string{n.url}, zap.NewNop(), 5*time.Second
+	c.Endpoints, c.Logger, c.DialTimeout = []string{n.url}, zap.NewNop(), poll.Timeout
 	client, err := clientv3.New(c)
 	if err != nil {
 		t.Fatal(err)
