@@ -65,7 +65,8 @@ func TestConsoleKeepsDrafts(t *testing.T) {
 		b.want("[...document.querySelectorAll('#editor :is(input, textarea, select)')].map(e => e.value).join() === 'new,typed,1h'")
 	}
 	b.click("#editor button", "Cancel")
-	b.wantNoText("unsaved")
+	b.wantNoText("New key (unsaved)")
+	b.waitForText("#list .row", "(unsaved) stored")
 
 	b.click(".history button", "Restore")
 	b.click("#ask button", "Keep it")
