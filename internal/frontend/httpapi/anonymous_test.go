@@ -218,21 +218,24 @@ func TestRestoreDropsUncheckedPasswords(t *testing.T) {
 	}
 }
 
-// A password that was set while the cluster was open works once the cluster has a secret, so a restore must keep it.
+// A password that was set while the cluster had no authentication works once the cluster has a secret. A restore keeps
+// it only in that case, also in a cluster that awaits the restore.
 func TestRestoreKeepsPasswordsThatASecretAccepts(t *testing.T) {
-	for _, hadSecret := range []bool{false, true} {
-		source := newOpenStore(t)
-		if hadSecret {
-			source = newTokenStore(t, true)
-		}
+	for _, row := range []struct{ hadSecret, awaited bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+		source := newTokenStore(t, row.hadSecret)
 		source.changeAuth(kv.AuthChange{Op: kv.AddUser, User: "u", Salt: "salt", Hash: [32]byte{1}, Bcrypt: "hash"})
 		source.do(put("k", "v"))
 		backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
 
 		s := newTokenStore(t, true)
+		if row.awaited {
+			s.State = kv.NewClosedState()
+			s.access.MayBeClosed = s.AwaitsRestore
+		}
 		result := s.as(t, "root", 200, "POST /v1/kv?restore&tokens", backup)
-		if user, _ := s.Token("u"); (user.Bcrypt != "") != hadSecret {
-			t.Errorf("from a cluster with a secret: %v; the restore returned %s and created %+v", hadSecret, result, user)
+		user, exists := s.Token("u")
+		if !exists || (user.Bcrypt != "") != row.hadSecret {
+			t.Errorf("%+v: the restore returned %s and created %+v", row, result, user)
 		}
 	}
 }

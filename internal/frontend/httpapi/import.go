@@ -121,6 +121,7 @@ func (im *importer) inSlot(run func() error) error {
 		if err := im.restoreRevocations(); err != nil {
 			return err
 		}
+		im.dropUncheckedPasswords()
 		if im.c.opensCluster {
 			return im.finishRestore()
 		}

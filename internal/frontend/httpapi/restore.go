@@ -161,7 +161,6 @@ func (im *importer) restoreTokens() error {
 		im.done.Tokens = done
 		return nil
 	}
-	im.dropUncheckedPasswords()
 	res, err := im.propose(im.tokenCommand())
 	switch {
 	case res.Refused == kv.RefusedCondition:
