@@ -89,7 +89,7 @@ func checkLinks(ctx context.Context, dir string) error {
 		start = filepath.Dir(start)
 	}
 	for { // dir is not cleaned, because that would drop a link that is followed by ..
-		dir = strings.TrimRight(dir, "/"+separator)
+		dir = strings.TrimRight(filepath.ToSlash(dir), "/")
 		parent, name := filepath.Split(dir)
 		if name == "" {
 			return nil
