@@ -308,7 +308,10 @@ s3 =
 			}
 			expand := func(s string) string { return os.Expand(s, func(name string) string { return values[name] }) }
 			setFile(t, "AWS_CONFIG_FILE", expand(profiles))
-			setVariables(t, expand(c.env))
+			for variable := range strings.FieldsSeq(c.env) { // a path may contain spaces, so split first
+				name, value, _ := strings.Cut(variable, "=")
+				t.Setenv(name, expand(value))
+			}
 
 			requireLocalServer(t, f)
 			_, err := listIfExists(t.Context(), bucketDir)
