@@ -12,6 +12,8 @@ import (
 
 	"github.com/agnivade/levenshtein"
 	"github.com/spf13/pflag"
+
+	"pontoon/internal/base/textfile"
 )
 
 // This file parses command lines with pflag, and explains errors in them. The server and the commands share most of
@@ -94,7 +96,7 @@ func Variable(flag string) string {
 	return "PONTOON_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-var strayCharacters = regexp.MustCompile(`^".*"$|^'.*'$|^[\s\x{feff}]|\s$`)
+var strayCharacters = regexp.MustCompile(`^".*"$|^'.*'$|^\s|\s$|^` + textfile.ByteOrderMark)
 
 // SetFromVariable sets a flag to the value of its environment variable, unless the value is empty or the command
 // line has the flag. It rejects stray characters that editors and docker --env-file leave around a value, because they

@@ -32,7 +32,8 @@ const (
 		"that can also change values, so write the backup with pontoon backup FILE"
 )
 
-const utf8Mark = "\ufeff"
+// ByteOrderMark is the mark in UTF-8. It can also appear where a file was copied into other text.
+const ByteOrderMark = "\ufeff"
 
 var byteOrders = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
 
@@ -125,8 +126,8 @@ func (r *reader) open() (io.Reader, error) {
 		return nil, errNoMark
 	case d != nil:
 		return transform.NewReader(saved, d), nil
-	case bytes.HasPrefix(start, []byte(utf8Mark)):
-		_, err := saved.Discard(len(utf8Mark))
+	case bytes.HasPrefix(start, []byte(ByteOrderMark)):
+		_, err := saved.Discard(len(ByteOrderMark))
 		return saved, err
 	}
 	return saved, nil
@@ -148,7 +149,7 @@ func Peek(r *bufio.Reader) (string, error) {
 func Decode(data []byte) ([]byte, error) {
 	d := decoderFor(data)
 	if d == nil {
-		return bytes.Clone(bytes.TrimPrefix(data, []byte(utf8Mark))), nil
+		return bytes.Clone(bytes.TrimPrefix(data, []byte(ByteOrderMark))), nil
 	}
 	text, _, err := transform.Bytes(d, data)
 	return text, err
