@@ -141,7 +141,7 @@ func etcdAuthWarnings(s *kv.State, authRequired bool) []string {
 	for _, t := range s.Tokens() {
 		if !etcdsnap.Includes(&t) {
 			omitted = append(omitted, t.Name)
-		} else if t.Bcrypt == "" || t.PasswordNeverChecked(kv.ChecksIf(s.NeedsToken())) {
+		} else if t.Bcrypt == "" || t.PasswordNeverChecked(kv.Logins{NeedsToken: s.NeedsToken()}) {
 			noPassword = append(noPassword, t.Name)
 		}
 	}

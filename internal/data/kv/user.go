@@ -189,39 +189,19 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	return Result{Revision: s.revision}
 }
 
-// Checks says whether a cluster checks passwords.
-type Checks uint8
-
-const (
-	// ChecksNone means that the cluster serves clients without credentials.
-	ChecksNone Checks = iota
-	// ChecksOwn means that the cluster has a secret, but its state does not require tokens. It checks the passwords that
-	// were set in Pontoon, but not those of an etcd cluster, which must have had authentication disabled.
-	ChecksOwn
-	// ChecksAll means that the state requires tokens.
-	ChecksAll
-)
+// Logins describes how a cluster authenticates. The zero value is a cluster whose state does not require tokens, but
+// whose members may have a secret. It accepts the passwords that were set in Pontoon, but not those from etcd, where
+// authentication must have been disabled.
+type Logins struct {
+	NeedsToken bool // The state requires tokens, so all passwords are accepted.
+	NoSecret   bool // The members are known to have no secret.
+}
 
 // PasswordNeverChecked reports whether the user has a password that its cluster has never accepted. Such a password may
 // be weak or long forgotten, so it must not become valid as a side effect of securing, restoring or exporting the data.
-func (t *Token) PasswordNeverChecked(cluster Checks) bool {
+func (t *Token) PasswordNeverChecked(in Logins) bool {
 	isFromEtcd := t.Hash == [32]byte{} // the first login adds the hash
-	switch {
-	case t.Salt == "", cluster == ChecksAll:
-		return false
-	case cluster == ChecksOwn:
-		return isFromEtcd
-	}
-	return true
-}
-
-// ChecksIf returns the checks of a cluster that may have a secret, given whether its state requires tokens. A state
-// cannot tell whether the members have a secret.
-func ChecksIf(needsToken bool) Checks {
-	if needsToken {
-		return ChecksAll
-	}
-	return ChecksOwn
+	return t.Salt != "" && !in.NeedsToken && (isFromEtcd || in.NoSecret)
 }
 
 // DropPassword leaves a user without a password.
@@ -236,7 +216,7 @@ func (t *Token) DropPassword() {
 func (s *State) requireTokens(c *Command) {
 	if c.Revised && !s.tokens.required {
 		for _, t := range s.tokens.all() {
-			if t.PasswordNeverChecked(ChecksOwn) {
+			if t.PasswordNeverChecked(Logins{}) {
 				t.DropPassword()
 				s.tokens.replace(t) // always fits, because the size stays the same
 			}

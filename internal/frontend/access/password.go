@@ -253,7 +253,7 @@ func (c *Caller) Login(ctx context.Context, user, password string, o LoginOption
 func (c *Caller) checkPassword(ctx context.Context, name, password string, convert func(*kv.AuthChange) error) (string, error) {
 	password = password[:min(len(password), maxPassword)] // older versions of etcd accepted longer ones, but ignored the rest
 	user, _ := c.Access.Tokens.Token(name)
-	if user.Salt == "" || user.PasswordNeverChecked(kv.ChecksIf(c.Access.Tokens.NeedsToken())) {
+	if user.Salt == "" || user.PasswordNeverChecked(kv.Logins{NeedsToken: c.Access.Tokens.NeedsToken()}) {
 		return "", ErrWrongPassword
 	}
 

@@ -90,11 +90,7 @@ func (im *importer) dropUncheckedPasswords() {
 	}
 	for i := range im.saved {
 		t := &im.saved[i]
-		source := kv.ChecksIf(!t.Disabled)
-		if t.Disabled && !im.protected {
-			source = kv.ChecksNone
-		}
-		if t.PasswordNeverChecked(source) {
+		if t.PasswordNeverChecked(kv.Logins{NeedsToken: !t.Disabled, NoSecret: !im.protected}) {
 			t.DropPassword()
 			im.tokens.NoPassword = append(im.tokens.NoPassword, t.Name)
 		}
