@@ -52,7 +52,11 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 		"bcrypt hashes are not accepted, and etcd would store an empty one, which locks the user out",
 	},
 	{
-		`^AS (nobody|alice) .*Watch/Watch`, `^header.revision = `,
+		`^AS .*JSON Watch/Watch`, `^ok → .*(user name is empty|invalid auth token)`,
+		"a JSON client without a valid token cannot keep a stream open; etcd cancels only the watch, with the same error",
+	},
+	{
+		`^AS (nobody|alice) Watch/Watch`, `^header.revision = `,
 		"a client without a valid token does not learn the revision when its watch is canceled",
 	},
 	{
