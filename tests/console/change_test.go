@@ -120,8 +120,7 @@ func TestConsoleChange(t *testing.T) {
 }
 
 // All keys of a large change can be seen with their values, also in the preview of its undo.
-func TestConsoleLargeChange(t *testing.T) {
-	t.Parallel()
+func TestConsoleLargeChange(t *testing.T) { // not in parallel, because it keeps the shared browser busy
 	member := consoleCluster(t, 1).Procs[1]
 	deploy(member, numbered("k/", "old ", 10_000))
 	revision := deploy(member, numbered("k/", "new ", 10_000))

@@ -31,6 +31,26 @@ func TestConsoleKeyNamedLikeFolder(t *testing.T) {
 	b.waitForText("#list .row", "host")
 }
 
+// A count that could not be loaded is loaded again, even if nothing else changes.
+func TestConsoleCountAfterFailure(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("mail/host", "x")
+	b := newTab(t, 1280, 800, `const direct = fetch;
+		window.fetch = async (url, options) => {
+			if (!window.fails || !/count=true/.test(url)) return direct(url, options);
+			window.hasFailed = true;
+			return Response.json({code: 'busy', detail: 'too busy'}, {status: 429});
+		};`)
+	b.open(member.URL)
+	b.waitForText("#list .folder", "1 key")
+	b.waitFor("window.fails = true")
+	member.Put("mail/port", "x")
+	b.waitFor("window.hasFailed")
+	b.waitFor("!(window.fails = false)")
+	b.waitForText("#list .folder", "2 keys")
+}
+
 // A search finds the keys that are written while the store is too busy to be watched as a whole.
 func TestConsoleSearchDuringBurst(t *testing.T) {
 	t.Parallel()

@@ -1,6 +1,7 @@
 // The left pane: the number of keys and the tree, or a message if the tree is empty.
 
 import {$, curlExample, el, formatNumber, plural, setText} from './lib.js';
+import {isLocked} from './login.js';
 import {loadPreviews, previewOf, previews} from './previews.js';
 import {describeScopes, exampleKey, mayReadAll, scopes} from './rights.js';
 import {drawRows, visibleRows} from './rows.js';
@@ -88,8 +89,13 @@ function schedulePreviews(delayMs) {
 
 async function updatePreviews() {
   previewsDueAtMs = 0;
-  const hasLoaded = await loadPreviews(visibleRows()).catch(() => false); // the next draw tries again
+  const hasLoaded = await loadPreviews(visibleRows()).catch(retryPreviews);
   previewsDueAtMs = Infinity;
   if (hasLoaded) redrawTree();
   updateSubscription();
+}
+
+// retryPreviews schedules a draw, which loads the previews again. In a quiet store, nothing else would cause one.
+function retryPreviews() {
+  if (!isLocked()) setTimeout(redrawTree, outdatedPreviewDelayMs);
 }
