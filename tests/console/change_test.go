@@ -213,4 +213,12 @@ func TestConsoleOverwritesNothingUnseen(t *testing.T) {
 	b.click("#ask button", "Undo")
 	b.waitForText("#undone", "59 keys were deleted")
 	member.Get("ex/59", "theirs")
+
+	// A key that equals the file is not in the preview, but the import stops if it changes too.
+	b.preview(exportOf(lines[0], `{"key":"ex/59","value":"theirs"}`))
+	b.waitForKey("ex/00", "ins", "file 0")
+	member.Put("ex/59", "later")
+	b.click("#ask button", "Import")
+	b.waitForKey("ex/59", "del", "later")
+	member.Want(http.StatusNotFound, "GET", "/v1/kv/ex/00", "")
 }

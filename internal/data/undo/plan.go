@@ -56,15 +56,13 @@ const (
 // Add compares an old version of a key with its current entry, which is zero if the key is missing. It reports whether
 // the plan changes the key.
 func (p *Planner) Add(old *Version, now *record.Entry) (changes bool) {
-	exists := now.ModRevision != 0
-	gainedLease := now.Lease != 0 && !old.Leased // the key will expire, whatever its value
-	if old.Exists == exists && bytes.Equal(old.Value, now.Value) && !gainedLease {
+	group := p.groupFor(old, now)
+	if group == nil {
 		return false
 	}
 
-	group := p.groupFor(old, now)
 	group.Count++
-	changes = group != &p.Plan.Leased && group != &p.Plan.Keep
+	changes = p.changesKeys(group)
 	if p.CountsOnly || old.Key < p.Start {
 		return changes
 	}
@@ -109,8 +107,14 @@ func textOrBytes(value []byte) (*string, []byte) {
 	return nil, bytes.Clone(value)
 }
 
-// groupFor decides what happens to a key that differs from its old version.
+// groupFor decides what happens to a key. It returns nil if the key does not differ from its old version.
 func (p *Planner) groupFor(old *Version, now *record.Entry) *api.PlanKeys {
+	exists := now.ModRevision != 0
+	gainedLease := now.Lease != 0 && !old.Leased // the key will expire, whatever its value
+	if old.Exists == exists && bytes.Equal(old.Value, now.Value) && !gainedLease {
+		return nil
+	}
+
 	leased := old.Leased || now.Lease != 0
 	changedSince := now.ModRevision != old.ReplacedBy
 	forced := p.Overwrite || (p.Delete && !old.Exists)
@@ -121,10 +125,15 @@ func (p *Planner) groupFor(old *Version, now *record.Entry) *api.PlanKeys {
 		return &p.Plan.Keep
 	case !old.Exists:
 		return &p.Plan.Delete
-	case now.ModRevision == 0:
+	case !exists:
 		return &p.Plan.Create
 	}
 	return &p.Plan.Overwrite
+}
+
+// changesKeys reports whether the plan changes the keys of a group, which may be nil.
+func (p *Planner) changesKeys(group *api.PlanKeys) bool {
+	return group == &p.Plan.Create || group == &p.Plan.Overwrite || group == &p.Plan.Delete
 }
 
 // list lists a key in a group, if there is space.

@@ -16,8 +16,10 @@ type Undo struct {
 	Base *kv.View // the store that the versions are compared with
 	// Together applies a transaction at one revision, instead of one for each key. See Log.BelongsTogether.
 	Together bool
-	// IfUnchanged requires the keys to be as they were at the base, even with Overwrite.
+	// IfUnchanged requires the keys to be as they were at the base, even with Overwrite. It also requires that the
+	// source's other keys still need no change in Latest, which is the current store.
 	IfUnchanged bool
+	Latest      *kv.View
 
 	// MaxBytes limits the size of a transaction, and MaxMemory what it needs in memory. A single key always fits.
 	MaxBytes, MaxMemory int64
@@ -35,6 +37,7 @@ type Undo struct {
 
 	txn           kv.Txn
 	bytes, memory int64 // of txn, even if it is not built
+	outdated      bool  // checkLatest has added a condition that fails
 }
 
 const (
@@ -59,6 +62,7 @@ func (u *Undo) add(old *Version) error {
 	}
 	now, _ := u.Base.Get(old.Key)
 	if !u.Add(old, &now) {
+		u.checkLatest(old, now.ModRevision)
 		return nil
 	}
 	if u.Save != nil {
@@ -86,6 +90,19 @@ func (u *Undo) add(old *Version) error {
 	u.txn.If = append(u.txn.If, u.condition(old.Key, now.ModRevision))
 	u.txn.Then = append(u.txn.Then, old.op())
 	return u.Reserve(int(size + opMemory))
+}
+
+// checkLatest makes the transaction fail if a key that needed no change at the base needs one now. It adds a condition
+// instead of returning an error, so that a repeated request still gets the result that its idempotency key has.
+func (u *Undo) checkLatest(old *Version, baseModRevision int64) {
+	if !u.IfUnchanged || u.outdated {
+		return
+	}
+	latest, _ := u.Latest.Get(old.Key)
+	if u.changesKeys(u.groupFor(old, &latest)) {
+		u.txn.If = append(u.txn.If, u.condition(old.Key, baseModRevision))
+		u.outdated = true
+	}
 }
 
 // condition returns the comparison that must hold to change a key that had modRevision at the base.

@@ -43,3 +43,32 @@ func TestUndoIfUnchanged(t *testing.T) {
 		{call: "GET /a/1", headers: asApp, status: 200, text: "mine"},
 	})
 }
+
+// With if_unchanged, a restore does not report success if a key that equaled the file no longer does.
+func TestRestoreIfUnchangedChecksEqualKeys(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(put("a/1", "same"), put("a/1", "same"), put("a/other", "v")) // revisions 4 to 6
+	const file = `{"key":"a/1","value":"same"}` + "\n" + `{"key":"a/2","value":"new"}` + "\n" +
+		`{"end":true,"items":2,"revision":1}`
+	const restore = "POST /v1/undo?restore&match=*&overwrite&if_unchanged"
+	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
+		{call: restore + "&base=4", body: file, headers: asApp, status: 200, text: `~"put":1,`}, // a/1 is still equal
+		{call: "DELETE /v1/kv/a/2", headers: asApp, status: 204},
+		{call: "PUT /a/1", body: "theirs", headers: asApp, status: 204},
+		{call: restore + "&base=8", body: file, headers: asApp, status: 412, text: "~nothing was applied"},
+		{call: "GET /a/2", headers: asApp, status: 404},
+		{call: restore + "&base=9", body: file, headers: asApp, status: 200, text: `~"put":2,`},
+	})
+}
+
+// A repeated undo gets its first result, even if a key that it left alone has changed in the meantime.
+func TestUndoIfUnchangedIsIdempotent(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(put("a/1", "bad"), put("a/2", "bad"), put("a/1", "mine")) // revisions 4 to 6
+	const undo = "POST /v1/undo?change=4-5&prefix=a/&overwrite&if_unchanged&base=6"
+	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
+		{call: undo, headers: asApp + "Idempotency-Key: first\n", status: 200, text: `~"deleted":1,`},
+		{call: "PUT /a/1", body: "theirs", headers: asApp, status: 204},
+		{call: undo, headers: asApp + "Idempotency-Key: first\n", status: 200, text: `~"deleted":1,`},
+	})
+}

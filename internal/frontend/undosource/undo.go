@@ -69,6 +69,13 @@ func (u *Finder) Prepare() (undo.Source, error) {
 		return nil, err
 	}
 	u.Base = base.WithoutHistory()
+	if u.IfUnchanged {
+		latest, err := u.view(state, 0)
+		if err != nil {
+			return nil, err
+		}
+		u.Latest = latest.WithoutHistory()
+	}
 
 	switch {
 	case u.Body != nil:
