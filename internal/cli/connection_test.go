@@ -92,18 +92,18 @@ func TestRetryWarningHasHint(t *testing.T) {
 	}
 }
 
-// The error for a backup or a CA file that cannot be read mentions UTF-16.
+// The error for a backup or a CA file in UTF-16 names the cause. A CA file with a byte order mark is converted.
 func TestWindowsEncodings(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
-	for content, want := range map[string]string{
-		"\xff\xfe{\x00}\x00": "UTF-16",
-		"\xfe\xff\x00{\x00}": "UTF-16",
-		"{\x00}\x00":         "UTF-16",
+	for content, wantForCA := range map[string]string{
+		"\xff\xfe{\x00}\x00": "contains no certificate",
+		"\xfe\xff\x00{\x00}": "contains no certificate",
+		"{\x00}\x00":         "UTF-16 without a byte order mark",
 	} {
 		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for _, args := range [][]string{{"verify", file}, {"get", "k", "--ca", file}} {
+		for want, args := range map[string][]string{"is in UTF-16": {"verify", file}, wantForCA: {"get", "k", "--ca", file}} {
 			code, _, stderr := runCommand(t, args...)
 			if code == 0 || !strings.Contains(stderr, want) {
 				t.Errorf("%s with %q: exit code %d, %q; want an error with %q", args[0], content, code, stderr, want)

@@ -58,5 +58,5 @@ func read(open func(string) (*os.File, error), name string, limit int64) ([]byte
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.LimitReader(textfile.NewReader(f), limit))
+	return textfile.ReadAll(io.LimitReader(f, limit))
 }

@@ -7,8 +7,7 @@ import (
 )
 
 // ErrEmptyCA is the error for a CA file without a certificate.
-var ErrEmptyCA = errors.New("the CA file contains no certificate in PEM format; convert it if it is in DER, " +
-	"or in UTF-16 without a byte order mark")
+var ErrEmptyCA = errors.New("the CA file contains no certificate in PEM format; convert it if it is in DER")
 
 // Trust returns a TLS configuration for connections to members whose certificates are derived from
 // one of the secrets, or issued by an authority in pem, which may be empty. Other settings are

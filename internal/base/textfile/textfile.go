@@ -24,12 +24,11 @@ type EncodingError string
 func (e EncodingError) Error() string { return string(e) }
 
 const (
-	// ErrInvalidUTF16 is the error for text that cannot be converted without changing it.
-	ErrInvalidUTF16 EncodingError = "the text is not valid UTF-16, because it contains half of a character; " +
+	errInvalidUTF16 EncodingError = "the text is not valid UTF-16, because it contains half of a character; " +
 		"correct the file, and save it as UTF-8"
 	errNoMark EncodingError = "the text is in UTF-16 without a byte order mark; save it as UTF-8"
 	errBackup EncodingError = "the file is in UTF-16, as PowerShell writes redirected output; " +
-		"that can also change values, so write the backup with pontoon backup FILE"
+		"that can also change values, so use pontoon backup FILE or pontoon export --prefix P DIR"
 )
 
 // ByteOrderMark is the mark in UTF-8. It can also appear where a file was copied into other text.
@@ -65,7 +64,7 @@ func (d *decoder) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err er
 	case !atEOF && len(src)-valid < longestChar:
 		return nDst, nSrc, transform.ErrShortSrc
 	}
-	return nDst, nSrc, ErrInvalidUTF16
+	return nDst, nSrc, errInvalidUTF16
 }
 
 // validBytes returns the length of the complete characters at the start of text, which is in UTF-16.
@@ -155,13 +154,23 @@ func Decode(data []byte) ([]byte, error) {
 	return text, err
 }
 
-// Read returns the text in a file.
+// joinedMarks matches the marks that remain where files were concatenated.
+var joinedMarks = regexp.MustCompile(`(?m)^` + ByteOrderMark)
+
+// ReadAll returns the text in r, which may consist of several files, as certificates and secrets often do. It removes a
+// byte order mark from the start of each line, because a PEM decoder would silently skip the certificate after it.
+func ReadAll(r io.Reader) ([]byte, error) {
+	text, err := io.ReadAll(NewReader(r))
+	return joinedMarks.ReplaceAll(text, nil), err
+}
+
+// Read is like ReadAll, for the file with this name.
 func Read(name string) ([]byte, error) {
 	data, err := os.ReadFile(name)
 	if err != nil {
 		return nil, err
 	}
-	text, err := Decode(data)
+	text, err := ReadAll(bytes.NewReader(data))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}

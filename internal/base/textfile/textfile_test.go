@@ -40,6 +40,13 @@ func TestEncodings(t *testing.T) {
 	}
 }
 
+func TestConcatenatedFiles(t *testing.T) {
+	got, err := ReadAll(strings.NewReader("\ufeff" + "\ufeffa\r\n" + "\ufeffb\ufeff\n"))
+	if want := "a\r\nb\ufeff\n"; err != nil || string(got) != want {
+		t.Errorf("ReadAll returned %q, %v; want %q", got, err, want)
+	}
+}
+
 // The text before the invalid character is returned, so that a parser can name the line.
 func TestInvalidUTF16(t *testing.T) {
 	for name, saved := range map[string]string{
@@ -48,12 +55,12 @@ func TestInvalidUTF16(t *testing.T) {
 		"low surrogates":            "\xfe\xff\x00a\xde\xa3\xde\xa3",
 		"odd length":                "\xff\xfea\x00\n",
 	} {
-		if got, err := Decode([]byte(saved)); !errors.Is(err, ErrInvalidUTF16) {
-			t.Errorf("%s: Decode returned %q, %v; want %v", name, got, err, ErrInvalidUTF16)
+		if got, err := Decode([]byte(saved)); !errors.Is(err, errInvalidUTF16) {
+			t.Errorf("%s: Decode returned %q, %v; want %v", name, got, err, errInvalidUTF16)
 		}
 		got, err := io.ReadAll(NewReader(iotest.OneByteReader(strings.NewReader(saved))))
-		if string(got) != "a" || !errors.Is(err, ErrInvalidUTF16) {
-			t.Errorf("%s: NewReader returned %q, %v; want %q, %v", name, got, err, "a", ErrInvalidUTF16)
+		if string(got) != "a" || !errors.Is(err, errInvalidUTF16) {
+			t.Errorf("%s: NewReader returned %q, %v; want %q, %v", name, got, err, "a", errInvalidUTF16)
 		}
 	}
 }
