@@ -9,6 +9,8 @@ import (
 // A compaction or an erasure hides the values that were replaced before it (see history.History.Hidden). A Store treats
 // those revisions as compacted, in everything that it returns, unless ReadOptions.ShowHidden or watch.Filter.ShowHidden
 // is set. Set these fields only from Request.SeesHidden, or if the code itself reveals nothing of the hidden revisions.
+// The only exception is a watch that this member has ended during an outage: it resumes with the events that it would
+// have got if it had stayed open (see etcdapi/watchresume.go).
 
 // SeesHidden reports whether the client may see what was compacted or erased. These are the clients that may compact and
 // erase, which are those that may write all keys.

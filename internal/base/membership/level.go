@@ -14,9 +14,9 @@ package membership
 //   - kv.OpGuardedTxn. Its kv.Guard is evaluated against the history when the log is replayed, so both its fields and
 //     its rules are permanent.
 //   - The bit kv.Command.Revised, which is added to the number of an operation of level 1, and switches on five rules.
-//     A user may renew another client's lease. The first renewal of a granted lease needs no log entry. Deleting a token
-//     revokes its certificates for good. Passwords that were never checked are dropped when tokens become required. A
-//     transaction has a kv.Command.Series, which groups the revisions of one undo, restore or import.
+//     A user may renew another client's lease. The first renewal of a granted lease needs no log entry. A token's deletion
+//     or expiry revokes its certificates permanently. Passwords that were never checked are dropped when tokens become
+//     required. A transaction has a kv.Command.Series, which groups the revisions of one undo, restore or import.
 //   - A cluster of format 12 converts its history at the membership change that leaves level 1, and then accepts TTLs
 //     above 366 days.
 //

@@ -35,7 +35,7 @@ import (
 //
 // Each checksum is the CRC-32C of all bytes before it. Parts are sorted by type: first the totals,
 // then one part for each replay window, lease, entry and so on, in the order of the state, and
-// finally the hash of the state.
+// finally, regardless of its type, the hash of the state.
 const (
 	snapshotMagic   = "PONTSNAP"
 	snapshotVersion = 1
