@@ -128,6 +128,7 @@ func TestConsoleLargeChange(t *testing.T) { // not in parallel, because it keeps
 	b.open(fmt.Sprint(member.URL, "/#changes/", revision))
 	b.focus("#change button", "Show 9,950 more keys")
 	b.press(kb.Enter)
+	b.waitForText("#change .folders", "At least")
 	b.waitForKey("k/09999", "ins", "new 9999")
 	b.waitForKey("k/05000", "del", "old 5000")
 	b.want("document.querySelectorAll('#change .key').length === 10000")
@@ -162,6 +163,55 @@ func TestConsoleChangeSelection(t *testing.T) {
 	admin.Want(http.StatusNoContent, "DELETE", "/v1/changes?all=true", "")
 	open(fmt.Sprint("changes/", first))
 	b.waitForText("#change", "no longer in the history")
+}
+
+// A change hides nothing behind a TTL, an invisible character, or a later write of the old value.
+func TestConsoleChangeHidesNothing(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	first := deploy(member, map[string]string{"app/x": "good", "app/flag": "on"})
+	member.Want(http.StatusNoContent, "PUT", "/v1/kv/app/x?ttl=1h", "bad")
+	member.Want(http.StatusCreated, "PUT", "/v1/kv/app/new?ttl=1h", "fresh")
+	member.Put("app/flag", "off")
+	last := deploy(member, map[string]string{"app/flag": "on", "\ufeffapp/x": "twin", "app/\u202egnp.exe": "reversed"})
+	b := newTab(t, 1280, 800)
+	b.open(fmt.Sprintf("%s/#changes/%d-%d?match=*", member.URL, first+1, last))
+	b.waitForText("#change", "Changed 1 key. Created 3 keys.")
+	b.waitForKey("app/x", "del", "good")
+	b.waitForKey("app/x", "ins", "bad")
+	b.waitForKey("app/new", "ins", "fresh")
+	b.waitForKey(`\u{feff}app/x`, "ins", "twin")
+	b.waitForKey(`app/\u{202e}gnp.exe`, "ins", "reversed")
+	b.waitForText("#change", "1 key had the same value before and after these revisions")
+}
+
+// The keyboard stays at a key when the button that shows more of its lines disappears.
+func TestConsoleMoreLinesKeepFocus(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	revision := deploy(member, map[string]string{"long": strings.Repeat("line\n", 40) + "last"})
+	b := newTab(t, 1280, 800)
+	b.open(fmt.Sprint(member.URL, "/#changes/", revision))
+	b.focus("#change .diff button", "more lines")
+	b.press(kb.Enter)
+	b.waitForKey("long", "ins", "last")
+	b.want("document.activeElement.matches('#change .diff')")
+}
+
+// If the token may not write all keys of a change, the dialog does not suggest that another attempt would help.
+func TestConsoleUndoWithoutRights(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	admin := createAdmin(member)
+	revision := deploy(admin, map[string]string{"app/a": "v", "other/b": "v"})
+	token := admin.CreateToken("web", `{"prefix":"","access":"read"},{"prefix":"app/","access":"write"}`)
+	b := newTab(t, 1280, 800, useToken(token))
+	b.open(fmt.Sprint(member.URL, "/#changes/", revision))
+	b.click("#change button", "Undo")
+	b.click("#ask button[value=Undo]", "")
+	b.waitForText("#undo-failure", "lacks the right")
+	b.wantNoText("what is left to do")
+	admin.Get("app/a", "v")
 }
 
 // If values cannot be loaded, their key says so, and the user can try again.

@@ -71,7 +71,7 @@ func TestConsoleLoginWithoutTokens(t *testing.T) {
 	b := newTab(t, 1280, 800, stopClock) // the message stays
 	b.open(consoleCluster(t, 1).Procs[1].URL + "/#login")
 	b.logIn("anything")
-	b.waitForText("#notice", "this cluster has no tokens")
+	b.waitForText("#notice", "the same rights as a client without a token")
 	b.click("#to-cluster", "")
 	b.click("#changes button", "Tokens")
 	b.waitForText("#ask", "pontoon token create")

@@ -31,8 +31,8 @@ type Planner struct {
 	Plan      api.Plan
 	Overwrite bool // also revert the keys that have changed since
 	Delete    bool // also delete the keys that have been created since
-	// Leases includes keys with leases, for a restore that brings back their TTLs too. Otherwise, a lock or a service
-	// registration would come back as a permanent key, or would be taken from its current holder.
+	// Leases includes keys with leases, for a plan that is only shown, or a restore that brings back their TTLs too.
+	// Otherwise, a lock or a service registration would come back as a permanent key, or would be taken from its holder.
 	Leases bool
 	// CountsOnly omits the keys and values, for a plan that is applied and not shown.
 	CountsOnly bool

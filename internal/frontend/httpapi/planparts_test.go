@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/data/kv"
 )
 
 // With start, a plan lists its later keys and their values, but still counts and applies all keys.
@@ -70,5 +71,18 @@ func TestUndoIfUnchangedIsIdempotent(t *testing.T) {
 		{call: undo, headers: asApp + "Idempotency-Key: first\n", status: 200, text: `~"deleted":1,`},
 		{call: "PUT /a/1", body: "theirs", headers: asApp, status: 204},
 		{call: undo, headers: asApp + "Idempotency-Key: first\n", status: 200, text: `~"deleted":1,`},
+	})
+}
+
+// With leased, a plan shows the values of keys with leases, but it can be neither applied nor saved.
+func TestPlanWithLeasedKeys(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(kv.Command{Op: kv.OpPut, Key: "a/1", Value: []byte("leased"), Lease: 1}) // revision 4
+	const call = "/v1/undo?change=4&leased"
+	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
+		{call: "GET " + call, headers: asApp, status: 200, text: `~{"key":"a/1","current":"leased","restored":"mine"}`},
+		{call: "GET " + call, headers: asApp + "Accept: application/x-ndjson\n", status: 400, text: "~cannot be used to save"},
+		{call: "POST " + call, headers: asApp, status: 400},
+		{call: "GET /v1/undo?key=a/1&leased", headers: asApp, status: 400, text: "~requires change"},
 	})
 }

@@ -103,6 +103,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 	}
 	u.Overwrite = c.opt.isOn(optOverwrite)
 	u.Delete = c.opt.isOn(optDelete)
+	u.Leases = c.opt.isOn(optLeased)
 	u.IfUnchanged = c.opt.isOn(optIfUnchanged)
 	u.Start = c.opt.start
 	u.MaxBytes = c.api.limits.MaxTxnBytes
@@ -129,6 +130,8 @@ func (c *Call) checkUndoOptions(keys undo.Selection) error {
 		return badRequest("query option if_unchanged requires base")
 	case o.has(optEvents) && !o.has(optChange):
 		return badRequest("query option events requires change")
+	case o.isOn(optLeased) && (!o.has(optChange) || c.wantsNDJSON()): // a saved plan would make the keys permanent
+		return badRequest("query option leased requires change, and cannot be used to save a plan")
 	case o.isOn(optRestore) && o.has(optIdempotency):
 		return badRequest("header Idempotency-Key cannot be combined with restore; a restore can simply be repeated")
 	}

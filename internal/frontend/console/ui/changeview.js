@@ -30,7 +30,6 @@ const headings = [
   ['create', keys => `Deleted ${keys}`],
   ['delete', keys => `Created ${keys}`],
   ['keep', keys => `Changed ${keys} that another change in these revisions then replaced`],
-  ['leased', keys => `Changed ${keys} with a lease or TTL`],
 ];
 
 let shownRequest = ''; // the query for /v1/undo that selects the change; empty while the view is closed
@@ -64,7 +63,8 @@ async function load(request) {
   $('change').focus(); // so that the keyboard scrolls it
   const lastRevision = new URLSearchParams(request).get('change')?.split('-').at(-1);
   /** @type {Source['load']} */
-  const loadPart = (start, isWanted) => longRead(`/v1/undo?${request}&${query({base: lastRevision, start})}`, isWanted);
+  const loadPart = (start, isWanted) =>
+    longRead(`/v1/undo?${request}&${query({base: lastRevision, leased: true, start})}`, isWanted);
   try {
     await treeLoaded; // the token's rights are then known
     const plan = await loadPart('', () => output.isConnected);
@@ -96,7 +96,9 @@ function describe(plan, request, source) {
   ];
   const listedCount = headings.reduce((sum, [name]) => sum + plan[name].count, 0);
   const sameCount = action.written + action.deleted - listedCount;
-  if (sameCount > 0) parts.push(el('p', {className: 'quiet'}, `${plural(sameCount, 'key')} kept the same value.`));
+  const isSeries = action.first_revision < action.last_revision; // its keys may have changed in between
+  const effect = isSeries ? 'had the same value before and after these revisions' : 'kept the same value';
+  if (sameCount > 0) parts.push(el('p', {className: 'quiet'}, `${plural(sameCount, 'key')} ${effect}.`));
   return parts;
 }
 

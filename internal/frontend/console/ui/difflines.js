@@ -1,6 +1,6 @@
 // Draws the differences between two lists of lines: the changed lines, and enough of the others to tell where they are.
 
-import {el, plural} from './lib.js';
+import {el, escapeInvisible, plural} from './lib.js';
 import {changedLines} from './linediff.js';
 
 /**
@@ -72,6 +72,7 @@ function drawPart(lines, limit) {
   button.onclick = () => {
     for (const element of elements) element.remove();
     for (const element of drawPart(lines, limit * expansionFactor)) button.before(element);
+    Object.assign(button.parentElement ?? button, {tabIndex: -1}).focus({preventScroll: true}); // for the keyboard
     button.remove();
   };
   return [...elements, button];
@@ -134,15 +135,4 @@ function drawLine({text, tag, other}) {
   const end = own.length - tail;
   const mark = el('mark', {}, escapeInvisible(own.slice(head, end).join('')));
   return el(tag, {}, own.slice(0, head).join(''), mark, own.slice(end).join(''));
-}
-
-/**
- * escapeInvisible replaces the characters that look like nothing or like an ordinary space, such as a carriage return.
- * @param {string} text
- * @returns {string}
- */
-function escapeInvisible(text) {
-  /** @type {(character: string) => string} */
-  const asCode = character => `\\u{${character.codePointAt(0)?.toString(16)}}`;
-  return text.replace(/(?! )[\p{Cc}\p{Cf}\p{Z}]/gu, asCode);
 }

@@ -2,7 +2,7 @@
 
 import {deleteFolder} from './deletion.js';
 import {ask, field, waitFor} from './dialog.js';
-import {el, keyText, listKeys, parentsOf, plural, query, refusal, sendRequest, setText} from './lib.js';
+import {decodeKey, el, keyText, listKeys, parentsOf, plural, query, refusal, sendRequest, setText} from './lib.js';
 import {hasLostContact} from './members.js';
 import {mayRead, mayWrite, scopes} from './rights.js';
 import {openPrefixes, tree} from './tree.js';
@@ -37,7 +37,7 @@ export async function openExportDialog() {
 }
 
 const exportFolder = prefix =>
-  exportKeys(prefix, `${keyText(prefix).replace(/[^\p{L}\p{M}\p{N}_.-]+/gu, '-')}export.ndjson`);
+  exportKeys(prefix, `${decodeKey(prefix).replace(/[^\p{L}\p{M}\p{N}_.-]+/gu, '-')}export.ndjson`);
 
 // exportKeys saves all keys that start with the prefix, as one file that can be imported or restored.
 export async function exportKeys(prefix, fileName, includeTokens = false) {

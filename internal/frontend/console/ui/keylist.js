@@ -227,9 +227,10 @@ function warnOfBrokenJSON(values, source) {
 function describeFolders(keys, count) {
   if (count < minKeysForFolders) return [];
   const folders = [...countByFolder(keys)].slice(0, maxShownFolders);
-  const lines = folders.map(([place, keyCount]) => `${plural(keyCount, 'key')} ${place}`);
+  const bound = keys.length < count ? 'At least ' : '';
+  const lines = folders.map(([place, keyCount]) => `${bound}${plural(keyCount, 'key')} ${place}`);
   const counted = folders.reduce((sum, [, keyCount]) => sum + keyCount, 0);
-  if (counted < count) lines.push(`${plural(count - counted, 'more key')}, which may be in other folders`);
+  if (counted < count) lines.push(`${plural(count - counted, 'more key')}, in these folders or in others`);
   return [el('ul', {className: 'folders'}, ...lines.map(line => el('li', {}, line)))];
 }
 

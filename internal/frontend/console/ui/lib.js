@@ -89,15 +89,27 @@ export function parentsOf(key) {
   return segments.map((_, i) => `${segments.slice(0, i + 1).join('/')}/`);
 }
 
-// keyText returns a key for display. Bytes that are not text are shown as \xff, and easily missed spaces as ␣.
-export function keyText(key) {
-  return decodeKey(key).replace(/ {2,}|(?<=^|\/) | (?=\/|$)/g, spaces => '␣'.repeat(spaces.length));
+/**
+ * escapeInvisible replaces the characters that look like nothing or like an ordinary space, such as a carriage return.
+ * @param {string} text
+ * @returns {string}
+ */
+export function escapeInvisible(text) {
+  /** @type {(character: string) => string} */
+  const asCode = character => `\\u{${character.codePointAt(0)?.toString(16)}}`;
+  return text.replace(/(?! )[\p{Cc}\p{Cf}\p{Z}]/gu, asCode);
 }
 
-// decodeKey is like keyText, but keeps all spaces.
+// keyText returns a key for display. Bytes that are not text are shown as \xff, invisible characters as \u{feff}, and
+// easily missed spaces as ␣.
+export function keyText(key) {
+  return escapeInvisible(decodeKey(key)).replace(/ {2,}|(?<=^|\/) | (?=\/|$)/g, spaces => '␣'.repeat(spaces.length));
+}
+
+// decodeKey is like keyText, but keeps spaces and invisible characters.
 export function decodeKey(key) {
   try {
-    const text = isASCII(key) ? key : new TextDecoder('utf-8', {fatal: true}).decode(keyToBytes(key));
+    const text = isASCII(key) ? key : new TextDecoder('utf-8', {fatal: true, ignoreBOM: true}).decode(keyToBytes(key));
     return text.replace(/[\0-\x1f\x7f]/g, escapeByte);
   } catch {
     return key.replace(/[^ -~]/g, escapeByte);

@@ -124,12 +124,13 @@ export function endLogin() {
   showLoginForm('Your token has been revoked.');
 }
 
-// dropIgnoredToken ends a login that has no effect: a cluster without tokens accepts any text. It needs the rights.
+// dropIgnoredToken ends a login that has no effect: a cluster without tokens accepts any text, and the token
+// anonymous has only the rights of every client. It needs the rights.
 export function dropIgnoredToken() {
   if (rights.name !== 'anonymous' || !sessionStorage.getItem('token')) return;
   sessionStorage.removeItem('token');
   drawButtons();
-  showMessage('You are not logged in: this cluster has no tokens, so everyone has full access.');
+  showMessage('You are not logged in: this page has the same rights as a client without a token.');
 }
 
 function drawButtons() {

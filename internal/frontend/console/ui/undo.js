@@ -320,5 +320,6 @@ function describeFailure(error) {
   const summary = isOutcomeUnknown(error) ? 'The undo may or may not have been applied' : 'The undo failed';
   // The hint for precondition_failed is to make a new plan, which the dialog does on its own.
   const reason = error.code === 'precondition_failed' ? `${error.message}.` : explainError(error);
-  return `${summary}: ${reason} The new plan below shows what is left to do.`;
+  const nextStep = error.status === 403 ? '' : ' The new plan below shows what is left to do.';
+  return `${summary}: ${reason}${nextStep}`;
 }
