@@ -57,12 +57,29 @@ func ReadChanges(r io.Reader) iter.Seq2[Change, error] {
 // UnmarshalJSON implements json.Unmarshaler. It decodes all items in one pass.
 func (l *List) UnmarshalJSON(data []byte) error {
 	type plain List // without this method
-	if len(l.Items) > 0 {
-		l.Items = nil // the caller may still use them
-	}
+	list := struct {
+		*plain
+		Items []jsonEntry `json:"items"` // faster than a call of UnmarshalJSONFrom for each item
+	}{plain: (*plain)(l)}
 	// This is only an estimate. Without it, growing the slice would allocate five times its final size.
-	l.Items = slices.Grow(l.Items, bytes.Count(data, []byte(`{"key`)))
-	return jsonv2.Unmarshal(data, (*plain)(l), onePass)
+	list.Items = slices.Grow(list.Items, bytes.Count(data, []byte(`{"key`)))
+	if err := jsonv2.Unmarshal(data, &list, onePass); err != nil {
+		return err
+	}
+
+	switch {
+	case list.Items == nil:
+		l.Items = nil
+	case l.Items == nil, len(l.Items) > 0: // the caller may still use earlier items
+		l.Items = []Entry{}
+	}
+	l.Items = slices.Grow(l.Items, len(list.Items))[:len(list.Items)]
+	for i := range list.Items {
+		if err := l.Items[i].set(&list.Items[i]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // jsonEntry is an Entry as JSON represents it.
@@ -99,7 +116,8 @@ type textBytes []byte
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (t *textBytes) UnmarshalText(text []byte) error {
-	*t = append(textBytes{}, text...)
+	*t = make(textBytes, len(text)) // faster than append
+	copy(*t, text)
 	return nil
 }
 

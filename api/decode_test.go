@@ -133,6 +133,15 @@ func TestListKeepsEarlierItems(t *testing.T) {
 	}
 }
 
+func TestListKeepsEmptyAndNullApart(t *testing.T) {
+	for text, want := range map[string][]Entry{`{"items":[]}`: {}, `{"items":null}`: nil, `{}`: nil} {
+		var list List
+		if err := json.Unmarshal([]byte(text), &list); err != nil || !reflect.DeepEqual(list.Items, want) {
+			t.Errorf("%s: got %#v and the error %v, want %#v", text, list.Items, err, want)
+		}
+	}
+}
+
 // Wherever a stream ends or breaks, the error must tell that apart from malformed input.
 func TestInterruptedChanges(t *testing.T) {
 	line := `{"revision":12, "later":[null,-1.5e3,false],"events":[{"type":"put","entry":` + entryTexts[0] +
