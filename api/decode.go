@@ -54,23 +54,32 @@ func ReadChanges(r io.Reader) iter.Seq2[Change, error] {
 	}
 }
 
+// jsonPages has zeroed slices for the items of a page. Allocating them would make a list need a sixth more CPU time.
+var jsonPages = sync.Pool{New: func() any { return new([]jsonEntry) }}
+
 // UnmarshalJSON implements json.Unmarshaler. It decodes all items in one pass.
 func (l *List) UnmarshalJSON(data []byte) error {
+	estimate := bytes.Count(data, []byte(`{"key`)) // if it is too low, the decoder allocates another slice
+	page := jsonPages.Get().(*[]jsonEntry)
+	defer jsonPages.Put(page)
+	*page = slices.Grow((*page)[:0], estimate)[:estimate]
+	defer clear(*page)
+
 	type plain List // without this method
 	list := struct {
 		*plain
 		Items []jsonEntry `json:"items"` // faster than a call of UnmarshalJSONFrom for each item
 	}{plain: (*plain)(l)}
-	// This is only an estimate. Without it, growing the slice would allocate five times its final size.
-	list.Items = slices.Grow(list.Items, bytes.Count(data, []byte(`{"key`)))
+	if estimate > 0 { // otherwise, nil shows that the text has no items
+		list.Items = (*page)[:0:estimate]
+	}
 	if err := jsonv2.Unmarshal(data, &list, onePass); err != nil {
 		return err
 	}
-
-	switch {
-	case list.Items == nil:
-		l.Items = nil
-	case l.Items == nil, len(l.Items) > 0: // the caller may still use earlier items
+	if list.Items == nil {
+		return nil
+	}
+	if l.Items == nil || len(l.Items) > 0 { // the caller may still use earlier items
 		l.Items = []Entry{}
 	}
 	l.Items = slices.Grow(l.Items, len(list.Items))[:len(list.Items)]

@@ -131,6 +131,22 @@ func TestListKeepsEarlierItems(t *testing.T) {
 	if want := [][]Entry{{{Key: "a"}}, {{Key: "b"}}}; !reflect.DeepEqual(pages, want) {
 		t.Errorf("got the pages %+v, want %+v", pages, want)
 	}
+	if err := json.Unmarshal([]byte(`null`), &page); err != nil || len(page.Items) != 1 {
+		t.Errorf("after null, got the items %+v and the error %v, want the last page", page.Items, err)
+	}
+}
+
+// A list must get nothing from the one before it, even if that was malformed, or had its items twice.
+func TestListsShareNothing(t *testing.T) {
+	const items = `"items":[{"key":"a","value":"secret"},{"key":"b","value":"secret"}]`
+	for _, earlier := range []string{`{` + items + `}`, `{` + items + `,"items":[{"key":"c"}]}`, `{` + items + `,`} {
+		_ = Unmarshal([]byte(earlier), new(List)) // only its side effects matter
+		var list List
+		err := Unmarshal([]byte(`{"items":[{"key":"x"},{"key":"y"},{ "key":"z"}]}`), &list)
+		if want := []Entry{{Key: "x"}, {Key: "y"}, {Key: "z"}}; err != nil || !reflect.DeepEqual(list.Items, want) {
+			t.Errorf("after %s: got %+v and the error %v, want %+v", earlier, list.Items, err, want)
+		}
+	}
 }
 
 func TestListKeepsEmptyAndNullApart(t *testing.T) {
