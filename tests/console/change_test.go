@@ -169,14 +169,16 @@ func TestConsoleChangeSelection(t *testing.T) {
 func TestConsoleChangeHidesNothing(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
-	first := deploy(member, map[string]string{"app/x": "good", "app/flag": "on"})
+	first := deploy(member, map[string]string{"app/x": "good", "app/flag": "on", "app/y": "same"})
+	member.Want(http.StatusNoContent, "PUT", "/v1/kv/app/y?ttl=1h", "same")
 	member.Want(http.StatusNoContent, "PUT", "/v1/kv/app/x?ttl=1h", "bad")
 	member.Want(http.StatusCreated, "PUT", "/v1/kv/app/new?ttl=1h", "fresh")
 	member.Put("app/flag", "off")
 	last := deploy(member, map[string]string{"app/flag": "on", "\ufeffapp/x": "twin", "app/\u202egnp.exe": "reversed"})
 	b := newTab(t, 1280, 800)
 	b.open(fmt.Sprintf("%s/#changes/%d-%d?match=*", member.URL, first+1, last))
-	b.waitForText("#change", "Changed 1 key. Created 3 keys.")
+	b.waitForText("#change", "Changed 2 keys. Created 3 keys.")
+	b.waitForKey("app/y", "p", "Written with a lease or TTL")
 	b.waitForKey("app/x", "del", "good")
 	b.waitForKey("app/x", "ins", "bad")
 	b.waitForKey("app/new", "ins", "fresh")

@@ -89,7 +89,7 @@ func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *record.Entr
 	}
 	p.shown[group] += size
 
-	value := api.PlanValue{Key: strings.Clone(old.Key)}
+	value := api.PlanValue{Key: strings.Clone(old.Key), CurrentLeased: now.Lease != 0, RestoredLeased: old.Leased}
 	if now.ModRevision != 0 {
 		value.Current, value.CurrentB64 = textOrBytes(now.Value)
 	}

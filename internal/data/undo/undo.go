@@ -1,6 +1,8 @@
 package undo
 
 import (
+	"math"
+
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -62,7 +64,7 @@ func (u *Undo) add(old *Version) error {
 	}
 	now, _ := u.Base.Get(old.Key)
 	if !u.Add(old, &now) {
-		u.checkLatest(old, now.ModRevision)
+		u.checkLatest(old, &now)
 		return nil
 	}
 	if u.Save != nil {
@@ -92,15 +94,18 @@ func (u *Undo) add(old *Version) error {
 	return u.Reserve(int(size + opMemory))
 }
 
-// checkLatest makes the transaction fail if a key that needed no change at the base needs one now. It adds a condition
-// instead of returning an error, so that a repeated request still gets the result that its idempotency key has.
-func (u *Undo) checkLatest(old *Version, baseModRevision int64) {
+// checkLatest makes the transaction fail if a key that needed no change at the base needs one now, or would be skipped
+// although it is permanent in the source. It adds a condition instead of returning an error, so that a repeated request
+// still gets the result that its idempotency key has.
+func (u *Undo) checkLatest(old *Version, base *record.Entry) {
 	if !u.IfUnchanged || u.outdated {
 		return
 	}
 	latest, _ := u.Latest.Get(old.Key)
-	if u.changesKeys(u.groupFor(old, &latest)) {
-		u.txn.If = append(u.txn.If, u.condition(old.Key, baseModRevision))
+	isPermanent := old.Exists && !old.Leased // other keys may be locks, which come and go
+	gainedLease := base.Lease == 0 && latest.Lease != 0
+	if u.changesKeys(u.groupFor(old, &latest)) || (isPermanent && gainedLease) {
+		u.txn.If = append(u.txn.If, u.condition(old.Key, math.MaxInt64)) // no key has this revision
 		u.outdated = true
 	}
 }

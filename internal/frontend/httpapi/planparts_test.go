@@ -59,6 +59,9 @@ func TestRestoreIfUnchangedChecksEqualKeys(t *testing.T) {
 		{call: restore + "&base=8", body: file, headers: asApp, status: 412, text: "~nothing was applied"},
 		{call: "GET /a/2", headers: asApp, status: 404},
 		{call: restore + "&base=9", body: file, headers: asApp, status: 200, text: `~"put":2,`},
+		{call: "PUT /a/1?ttl=1h", body: "expires", headers: asApp, status: 204},
+		{call: restore + "&base=11", body: file, headers: asApp, status: 412},
+		{call: restore + "&base=12", body: file, headers: asApp, status: 200, text: `~"skipped":1,`},
 	})
 }
 
@@ -80,7 +83,7 @@ func TestPlanWithLeasedKeys(t *testing.T) {
 	b.do(kv.Command{Op: kv.OpPut, Key: "a/1", Value: []byte("leased"), Lease: 1}) // revision 4
 	const call = "/v1/undo?change=4&leased"
 	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
-		{call: "GET " + call, headers: asApp, status: 200, text: `~{"key":"a/1","current":"leased","restored":"mine"}`},
+		{call: "GET " + call, headers: asApp, status: 200, text: `~{"key":"a/1","current":"leased","restored":"mine","current_leased":true}`},
 		{call: "GET " + call, headers: asApp + "Accept: application/x-ndjson\n", status: 400, text: "~cannot be used to save"},
 		{call: "POST " + call, headers: asApp, status: 400},
 		{call: "GET /v1/undo?key=a/1&leased", headers: asApp, status: 400, text: "~requires change"},

@@ -8,7 +8,9 @@ import {brokenJSONReason, diff} from './formats.js';
 import {el, explainError, keyOf, keyPath, keyText, parentsOf, plural, toKey, warning} from './lib.js';
 
 /** @typedef {'create' | 'overwrite' | 'delete' | 'keep' | 'leased'} GroupName */
-/** @typedef {{key: string, current?: string, current_b64?: string, restored?: string, restored_b64?: string}} Values */
+/** @typedef {{current?: string, current_b64?: string, current_leased?: boolean}} Current */
+/** @typedef {{restored?: string, restored_b64?: string, restored_leased?: boolean}} Restored */
+/** @typedef {{key: string} & Current & Restored} Values */
 /** @typedef {Record<GroupName, {count: number, items?: {key?: string}[]}> & {values?: Values[]}} Plan */
 /** @typedef {{value?: string, value_b64?: string} | null} Version null if the key does not exist */
 /** @typedef {{key: string, output: HTMLElement, isPending: boolean}} Row */
@@ -182,7 +184,8 @@ class Group {
       if (!values) continue;
       const [before, after] = versionsOf(values, this.source);
       const warnings = warns ? warnOfBrokenJSON(values, this.source) : [];
-      row.output.replaceChildren(...warnings, ...diff(before, after, before && after ? maxChangedLines : undefined));
+      const lines = diff(before, after, before && after ? maxChangedLines : undefined);
+      row.output.replaceChildren(...warnings, ...describeLease(values), ...lines);
       row.isPending = false;
     }
   }
@@ -190,6 +193,16 @@ class Group {
 
 /** @type {(text: string) => HTMLElement} */
 const note = text => el('p', {className: 'quiet'}, text);
+
+/**
+ * describeLease says whether a key of a past change expires. Plans for Undo and Import have no values of such keys.
+ * @param {Values} values
+ * @returns {HTMLElement[]}
+ */
+function describeLease({current_leased, restored_leased}) {
+  if (current_leased) return [note('Written with a lease or TTL, so Undo skips it')];
+  return restored_leased ? [note('Had a lease or TTL before, so Undo skips it')] : [];
+}
 
 /**
  * versionsOf returns the earlier and the later version of a key.
