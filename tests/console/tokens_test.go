@@ -138,3 +138,16 @@ func (b *tab) waitForLinks(n int) {
 	b.eval("import('/ui/members.js').then(module => window.otherMembers = module.otherMembers), true")
 	b.waitFor(fmt.Sprint("otherMembers().length === ", n))
 }
+
+// Until the page knows its token, the list of tokens could not mark it, so the page offers no changes.
+func TestConsoleChangesWaitForRights(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	b := newTab(t, 1280, 800, useToken(adminToken(member)), slowLink, "window.holds = /whoami/")
+	b.open(member.URL + "/#cluster")
+	b.waitFor("held.length === 1")
+	b.want("!" + find("#changes button", ""))
+	b.release()
+	b.click("#changes button", "Tokens")
+	b.waitForText("#tokens", "admin (this login)")
+}
