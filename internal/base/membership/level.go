@@ -11,8 +11,8 @@ package membership
 //
 // Commands:
 //
-//   - kv.OpGuardedTxn. Its kv.Guard is evaluated against the history when the log is replayed, so both its fields and
-//     its rules are permanent.
+//   - kv.OpPlannedTxn. Its kv.Assumption is evaluated against the history when the log is replayed, so both its fields
+//     and its rules are permanent.
 //   - The bit kv.Command.Revised, which is added to the number of an operation of level 1, and switches on five rules.
 //     A user may renew another client's lease. The first renewal of a granted lease needs no log entry. A token's deletion
 //     or expiry revokes its certificates permanently. Passwords that were never checked are dropped when tokens become

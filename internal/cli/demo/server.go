@@ -73,8 +73,8 @@ func (s *server) dial(ctx context.Context, network, _ string) (conn net.Conn, er
 }
 
 func (s *server) serve(l net.Listener) error {
-	guarded := access.OpenPort(l.Addr().String(), nil).Guard(s)
-	h := http.Server{Handler: guarded, ReadHeaderTimeout: 10 * time.Second, ErrorLog: s.proxy.ErrorLog}
+	protected := access.OpenPort(l.Addr().String(), nil).RejectWebPages(s)
+	h := http.Server{Handler: protected, ReadHeaderTimeout: 10 * time.Second, ErrorLog: s.proxy.ErrorLog}
 	return h.Serve(l)
 }
 

@@ -158,7 +158,7 @@ const (
 	fieldUpdate
 	fieldSaved
 	fieldAuth
-	fieldGuard
+	fieldAssumption
 )
 
 func (cmd *Command) codeField(c *codec.Coder, f field) {
@@ -179,9 +179,9 @@ func (cmd *Command) codeField(c *codec.Coder, f field) {
 		if codec.Present(c, &cmd.Txn) {
 			cmd.Txn.code(c, 0)
 		}
-	case fieldGuard:
-		if codec.Present(c, &cmd.Guard) {
-			cmd.Guard.code(c)
+	case fieldAssumption:
+		if codec.Present(c, &cmd.Assumption) {
+			cmd.Assumption.code(c)
 		}
 	case fieldAdvance:
 		cmd.Advance.code(c)

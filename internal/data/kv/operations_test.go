@@ -132,7 +132,7 @@ var retries = []struct {
 	{Command{Op: OpTxn, Txn: &Txn{Then: []TxnOp{{Op: OpGet, Span: record.SingleKey("k"), Limit: 1}}}}, sameResult},
 	{del("k"), withoutValue}, // the handler does not respond with the deleted value
 	{Command{Op: OpDeleteRange}, sameResult},
-	{Command{Op: OpGuardedTxn, Txn: &Txn{}, Guard: &Guard{Since: 100}}, sameResult},
+	{Command{Op: OpPlannedTxn, Txn: &Txn{}, Assumption: &Assumption{Since: 100}}, sameResult},
 	{Command{Op: OpGrant, Lease: 7, TTL: time.Minute}, sameResult},
 	{Command{Op: OpKeepAlive, Lease: 7}, sameResult},
 	{Command{Op: OpRevoke, Lease: 7}, sameResult},

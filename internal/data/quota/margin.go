@@ -15,7 +15,7 @@ func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv
 	if !errors.Is(err, errs.MemoryLow) && !errors.Is(err, errs.VolumeTooSmall) {
 		return false
 	}
-	if c.Op != kv.OpPut && c.Op != kv.OpTxn && c.Op != kv.OpGuardedTxn {
+	if c.Op != kv.OpPut && c.Op != kv.OpTxn && c.Op != kv.OpPlannedTxn {
 		return false
 	}
 	if m.clusterShortage() != api.NoShortage || m.Shortage() != api.NoShortage {

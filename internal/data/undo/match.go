@@ -47,8 +47,8 @@ type Match struct {
 
 // Difference is the result of Match.Plan.
 type Difference struct {
-	Changes []Change // in ascending order of keys
-	Guard   kv.Guard // under which the changes lead to a match
+	Changes    []Change      // in ascending order of keys
+	Assumption kv.Assumption // under which the changes lead to a match
 }
 
 // Change is the change of one key.
@@ -116,7 +116,7 @@ func (m *Match) Plan(base *kv.View) (*Difference, error) {
 	}
 
 	strict := m.IfRevision != 0 || m.Review.Revision != 0
-	d := &Difference{Guard: kv.Guard{Span: span, Since: base.Revision(), Complete: m.Delete, Strict: strict}}
+	d := &Difference{Assumption: kv.Assumption{Span: span, Since: base.Revision(), Complete: m.Delete, Strict: strict}}
 	planner := Planner{Overwrite: true, Delete: m.Delete, Leases: true, CountsOnly: true}
 	var size txnSize
 	err := m.source(base)(func(v *Version) error {
@@ -136,7 +136,7 @@ func (m *Match) Plan(base *kv.View) (*Difference, error) {
 			}
 			return m.count(&size, v)
 		default:
-			d.Guard.Kept = max(d.Guard.Kept, now.ModRevision)
+			d.Assumption.Kept = max(d.Assumption.Kept, now.ModRevision)
 		}
 		return nil
 	})
@@ -212,7 +212,7 @@ func (m *Match) checkRevision(s *kv.State, since int64) error {
 		return nil
 	}
 	failure := &errs.Error{Err: errs.Precondition, Hint: reviewAgainHint}
-	key, revision, found := s.Conflict(&kv.Guard{Span: record.Prefix(m.Prefix), Since: since, Strict: true}, nil)
+	key, revision, found := s.Conflict(&kv.Assumption{Span: record.Prefix(m.Prefix), Since: since, Strict: true}, nil)
 	switch {
 	case since > s.Revision():
 		failure.Detail = fmt.Sprintf("revision %d is not from this cluster, which is at revision %d", since, s.Revision())
@@ -268,5 +268,5 @@ func (d *Difference) Command() kv.Command {
 	for i := range d.Changes {
 		txn.Then[i] = d.Changes[i].After.op()
 	}
-	return kv.Command{Op: kv.OpGuardedTxn, Txn: txn, Guard: &d.Guard, Series: rand.Uint64()}
+	return kv.Command{Op: kv.OpPlannedTxn, Txn: txn, Assumption: &d.Assumption, Series: rand.Uint64()}
 }

@@ -74,8 +74,8 @@ func TestNewFollowsFlags(t *testing.T) {
 	}
 }
 
-// A web page cannot reach a guarded handler, either through a host name of its own or with a cross-origin request.
-func TestGuardRejectsWebPages(t *testing.T) {
+// A web page cannot reach a protected handler, either through a host name of its own or with a cross-origin request.
+func TestRejectWebPages(t *testing.T) {
 	for _, row := range []struct {
 		host   string
 		header http.Header
@@ -91,7 +91,7 @@ func TestGuardRejectsWebPages(t *testing.T) {
 		r := httptest.NewRequest(http.MethodPost, "http://"+row.host, nil)
 		r.Header = row.header
 		w := httptest.NewRecorder()
-		OpenPort("127.0.0.1:9121", []string{"kv.example.com"}).Guard(handler).ServeHTTP(w, r)
+		OpenPort("127.0.0.1:9121", []string{"kv.example.com"}).RejectWebPages(handler).ServeHTTP(w, r)
 		if w.Code != row.want || served != (row.want == http.StatusOK) {
 			t.Errorf("%s with %v: status %d (served: %t), want %d", row.host, row.header, w.Code, served, row.want)
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // applyCall is a request for /v1/apply, which makes the keys under a prefix match the export in its body. It plans at
-// the current revision, and proposes the changes with a guard (see kv.Guard). If another client has interfered, it
+// the current revision, and proposes the changes with a kv.Assumption. If another client has interfered, it
 // plans again.
 type applyCall struct {
 	undo.Match
@@ -78,7 +78,7 @@ func (c *Call) serveApply() error {
 	})
 }
 
-// current returns a clone of the current state. The guard must notice hidden changes too; undo.Match does not name them.
+// current returns a clone of the current state. A plan must notice hidden changes too; undo.Match does not name them.
 func (a *applyCall) current() (view *kv.View, err error) {
 	a.renewDeadline()
 	err = a.c.req.Read(func(ctx context.Context) error {
@@ -133,7 +133,7 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 			return base.Revision(), d.Changes, c.req.StillAllowed()
 		}
 
-		d.Guard.Strict = d.Guard.Strict || attempt <= strictApplyAttempts
+		d.Assumption.Strict = d.Assumption.Strict || attempt <= strictApplyAttempts
 		a.renewDeadline()
 		res, err := c.execute(d.Command())
 		switch {

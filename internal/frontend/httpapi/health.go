@@ -95,7 +95,7 @@ func ServeStarting(ports []net.Listener, hosts []string, log *zap.Logger) (stop 
 		http.Error(w, starting.Error(), http.StatusServiceUnavailable)
 	})
 	s := NewHealthServer(probes, noMetrics, log)
-	s.Handler = (&access.Access{Hosts: hosts}).Guard(s.Handler)
+	s.Handler = (&access.Access{Hosts: hosts}).RejectWebPages(s.Handler)
 
 	var serving sync.WaitGroup
 	for _, l := range ports {

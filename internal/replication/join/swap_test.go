@@ -119,7 +119,7 @@ func (s *swapSite) attempt() (table *membership.Table, waiting *transport.Cluste
 	defer disk.Close()
 
 	core, logs := observer.New(zap.InfoLevel)
-	m := &Starter{Cfg: &cfg, Disk: disk, Log: zap.New(core), Guard: unguarded, Renamed: func(uint64) {}}
+	m := &Starter{Cfg: &cfg, Disk: disk, Log: zap.New(core), RejectWebPages: unprotected, Renamed: func(uint64) {}}
 	m.Reopen = func() error {
 		l, err := net.Listen("tcp", membership.Address(url))
 		m.Peers = []net.Listener{l}

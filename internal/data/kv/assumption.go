@@ -10,13 +10,13 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// Guard is the condition of an OpGuardedTxn: nothing has happened in Span, since the transaction was planned, that
+// Assumption is the condition of an OpPlannedTxn: nothing has happened in Span, since the transaction was planned, that
 // would make its outcome differ from the plan. Comparisons cannot express this for a large span, and cannot detect a
-// deleted key without naming it. A guard looks at the history instead, so its size and its cost do not depend on the
-// number of keys.
+// deleted key without naming it. An assumption looks at the history instead, so its size and its cost do not depend on
+// the number of keys.
 //
 // The transaction's operations must be for single keys, in ascending order. None of these keys may have gained a lease.
-type Guard struct {
+type Assumption struct {
 	Span  record.Span
 	Since int64 // the revision at which the transaction was planned
 	// Kept is the highest mod revision of the keys that the plan needs as they are. No version up to Kept may have been
@@ -28,19 +28,19 @@ type Guard struct {
 	Strict bool
 }
 
-// Conflict returns the latest change that violates the guard of a transaction with the given operations. If the history
-// no longer reaches back to g.Since, there may be one, so found is true and key is empty.
-func (s *State) Conflict(g *Guard, ops []TxnOp) (key string, revision int64, found bool) {
+// Conflict returns the latest change that violates the assumption of a transaction with the given operations. If the
+// history no longer reaches back to a.Since, there may be one, so found is true and key is empty.
+func (s *State) Conflict(a *Assumption, ops []TxnOp) (key string, revision int64, found bool) {
 	h := s.History()
-	if h.Compacted() > g.Since {
+	if h.Compacted() > a.Since {
 		return "", 0, true
 	}
 	for r := range h.Backward(h.Revision()) {
-		if r.Number <= g.Since {
+		if r.Number <= a.Since {
 			break
 		}
 		for i := range r.Changes {
-			if c := &r.Changes[i]; g.Span.Contains(c.Key) && s.violates(c, g, ops) {
+			if c := &r.Changes[i]; a.Span.Contains(c.Key) && s.violates(c, a, ops) {
 				return c.Key, r.Number, true
 			}
 		}
@@ -48,18 +48,18 @@ func (s *State) Conflict(g *Guard, ops []TxnOp) (key string, revision int64, fou
 	return "", 0, false
 }
 
-func (s *State) violates(c *history.KeyChange, g *Guard, ops []TxnOp) bool {
-	if g.Strict && !c.Leased() {
+func (s *State) violates(c *history.KeyChange, a *Assumption, ops []TxnOp) bool {
+	if a.Strict && !c.Leased() {
 		return true
 	}
-	if before, existed := c.Before(); existed && before.ModRevision <= g.Kept {
+	if before, existed := c.Before(); existed && before.ModRevision <= a.Kept {
 		return true
 	}
 	now, exists := s.Get(c.Key)
 	if _, written := slices.BinarySearchFunc(ops, c.Key, compareOpKey); written {
 		return now.Lease != 0
 	}
-	return g.Complete && exists && now.Lease == 0
+	return a.Complete && exists && now.Lease == 0
 }
 
 // compareOpKey compares the key of a put, or of a delete of a single key, with another key.
@@ -70,31 +70,31 @@ func compareOpKey(o TxnOp, key string) int {
 	return strings.Compare(o.Span.Start, key)
 }
 
-func (s *State) guardedTxn(c *Command, index uint64) Result {
-	if _, _, found := s.Conflict(c.Guard, c.Txn.Then); found {
+func (s *State) plannedTxn(c *Command, index uint64) Result {
+	if _, _, found := s.Conflict(c.Assumption, c.Txn.Then); found {
 		return s.refuse(RefusedCondition)
 	}
 	return s.txn(c, index)
 }
 
-func (s *State) mayRunGuardedTxn(sender Token, c *Command) bool {
-	return sender.Rights.Allows(c.Guard.Span, false) && s.mayRunTxn(sender, c)
+func (s *State) mayRunPlannedTxn(sender Token, c *Command) bool {
+	return sender.Rights.Allows(c.Assumption.Span, false) && s.mayRunTxn(sender, c)
 }
 
-func validateGuardedTxn(c Command) error {
-	if c.Guard == nil {
-		return errors.New("the guard is missing")
+func validatePlannedTxn(c Command) error {
+	if c.Assumption == nil {
+		return errors.New("the assumption is missing")
 	}
-	if err := checkSpan(c.Guard.Span); err != nil {
+	if err := checkSpan(c.Assumption.Span); err != nil {
 		return err
 	}
 	return validateTxn(c)
 }
 
-func (g *Guard) code(c *codec.Coder) {
-	codeSpan(c, &g.Span)
-	codec.Number(c, &g.Since)
-	codec.Number(c, &g.Kept)
-	c.Bool(&g.Complete)
-	c.Bool(&g.Strict)
+func (a *Assumption) code(c *codec.Coder) {
+	codeSpan(c, &a.Span)
+	codec.Number(c, &a.Since)
+	codec.Number(c, &a.Kept)
+	c.Bool(&a.Complete)
+	c.Bool(&a.Strict)
 }
