@@ -234,6 +234,37 @@ func testUnavailable(n *testNode, want error) {
 	other.wantVerdict(nil, 0)
 }
 
+// The data of a member that has just started may be that of a cluster that was lost and replaced.
+func TestOnceCurrent(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		c.leader().mustPut("k", "v")
+		c.level()
+		id := c.follower().id
+		if err := c.stop(id); err != nil {
+			t.Fatal(err)
+		}
+		c.isolate(id, true)
+		n := c.start(id)
+		c.monitor()
+		onceCurrent := frontend.ReadOptions{Stale: true, OnceCurrent: true}
+		if err := n.store.Sync(c.ctx(), onceCurrent); err == nil {
+			t.Error("a read has succeeded before the member has heard from its cluster")
+		}
+		if err := n.store.Sync(c.ctx(), frontend.ReadOptions{Stale: true}); err != nil {
+			t.Errorf("a stale read returned %v, want it to succeed", err)
+		}
+
+		c.isolate(id, false)
+		n.wantVerdict(nil, 10*time.Second)
+		c.wantStillAvailable()
+		c.isolate(id, true)
+		if err := n.store.Sync(c.ctx(), onceCurrent); err != nil {
+			t.Errorf("a read during a later outage returned %v, want it to succeed", err)
+		}
+		c.isolate(id, false)
+	})
+}
+
 // A member that hears from the leader, but does not receive its entries, has outdated data too.
 func TestMemberWithoutEntriesIsUnavailable(t *testing.T) {
 	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {

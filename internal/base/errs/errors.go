@@ -129,6 +129,9 @@ var (
 	BackupAborted = notApplied(api.CodeMemoryLow, "Backup aborted",
 		"memory is low, and keeping old values for the backup would have caused writes to be rejected",
 		"retry when there are fewer writes, or give the member more memory")
+	HistoryTooLarge = notApplied(api.CodeMemoryLow, "History too large",
+		"memory is low, and the request covers too many changed keys",
+		"select fewer keys, for example one subfolder at a time; or retry when the member is less busy")
 	QuotaExceeded = notApplied(api.CodeQuotaExceeded, "Quota exceeded", "the token has reached its quota",
 		"delete keys under its prefixes, or ask an administrator to raise the quota (POST /v1/tokens/NAME); "+
 			"reads and deletes still work")

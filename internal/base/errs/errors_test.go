@@ -52,6 +52,7 @@ func TestDeclarations(t *testing.T) {
 		VolumeTooSmall:         "507 disk_low not_applied",
 		MemoryLow:              "507 memory_low not_applied",
 		BackupAborted:          "507 memory_low not_applied",
+		HistoryTooLarge:        "507 memory_low not_applied",
 		QuotaExceeded:          "507 quota_exceeded not_applied",
 		Unauthenticated:        "401 unauthenticated not_applied",
 		Forbidden:              "403 forbidden not_applied",

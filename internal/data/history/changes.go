@@ -11,21 +11,36 @@ import (
 
 // Changes are the events of one revision, sorted by key. They share the memory of the history, and
 // need much less of it than a slice of Event.
-type Changes struct{ events []event }
+type Changes struct {
+	events []event
+	IsPart bool // the revision is too large, so these are only some of its events, and valid only until the next part
+	More   bool // another part follows
+}
 
-// Revisions returns the changes of each revision from the given one on, in ascending order. Like
-// Events, it skips revisions up to Compacted.
-func (h History) Revisions(from int64) iter.Seq[Changes] {
+// Revisions returns the changes of each revision from the given one on, in ascending order. Like Events, it skips
+// revisions up to Compacted. An archived revision whose Changes.Bytes would exceed maxBytes comes in parts.
+func (h History) Revisions(from, maxBytes int64) iter.Seq[Changes] {
 	return func(yield func(Changes) bool) {
 		var last Changes
+		size := int64(0)
 		for b, e := range h.archived(from) {
 			if last.Len() > 0 && last.Revision() < e.revision {
 				if !yield(last) {
 					return
 				}
 				last = Changes{}
+				size = 0
 			}
-			last.events = append(last.events, *b.unpack(e))
+			if size > maxBytes {
+				if !yield(Changes{events: last.events, IsPart: true, More: true}) {
+					return
+				}
+				last = Changes{events: last.events[:0], IsPart: true}
+				size = 0
+			}
+			unpacked := b.unpack(e)
+			last.events = append(last.events, *unpacked)
+			size += unpacked.memory()
 		}
 		if last.Len() > 0 && !yield(last) {
 			return
@@ -36,7 +51,7 @@ func (h History) Revisions(from int64) iter.Seq[Changes] {
 			for n < len(events) && events[n].revision == events[0].revision {
 				n++
 			}
-			if !yield(Changes{events[:n:n]}) {
+			if !yield(Changes{events: events[:n:n]}) {
 				return
 			}
 			events = events[n:]
@@ -53,17 +68,19 @@ func (c Changes) Len() int { return len(c.events) }
 // Bytes returns how much memory the changes keep in use, including both the old and the new entries.
 func (c Changes) Bytes() (size int64) {
 	for i := range c.events {
-		size += int64(unsafe.Sizeof(event{})) + int64(len(c.events[i].prev)+len(c.events[i].next))
+		size += c.events[i].memory()
 	}
 	return size
 }
+
+func (e *event) memory() int64 { return int64(unsafe.Sizeof(*e)) + int64(len(e.prev)+len(e.next)) }
 
 // In returns the changes of keys in the span. It takes logarithmic time.
 func (c Changes) In(span record.Span) Changes {
 	start := sort.Search(len(c.events), func(i int) bool { return c.events[i].key() >= span.Start })
 	events := c.events[start:]
 	end := sort.Search(len(events), func(i int) bool { return !span.Contains(events[i].key()) })
-	return Changes{events[:end]}
+	return Changes{events: events[:end]}
 }
 
 // Split separates puts from deletes.
@@ -80,11 +97,11 @@ func (c Changes) Split() (puts, deletes Changes) {
 		return c, deletes
 	}
 	isPut := func(e event) bool { return e.next != record.None }
-	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), isPut)}
+	return puts, Changes{events: slices.DeleteFunc(slices.Clone(c.events), isPut)}
 }
 
 // Clone returns a copy that does not keep other revisions in memory.
-func (c Changes) Clone() Changes { return Changes{slices.Clone(c.events)} }
+func (c Changes) Clone() Changes { return Changes{events: slices.Clone(c.events)} }
 
 // EventsByOperation returns all events, in the order of the operations that caused them.
 func (c Changes) EventsByOperation() iter.Seq[Event] {

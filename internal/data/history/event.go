@@ -31,7 +31,7 @@ type event struct {
 	revision   int64
 	prev, next record.Record // before and after the change
 	author     string        // see AuthorRoot
-	order      uint32        // see setOrder
+	order      uint32        // see order.go
 	format12   bool          // see format12.go
 	hash       uint64        // result of checksum when the event was created
 }

@@ -16,16 +16,6 @@ import (
 // Order is zero if the changes were made in key order, as is the case for a put, a range delete or the end of a lease.
 // A transaction increases Order at most once per operation.
 
-// setOrder sets the Order of a revision's changes, which must be listed in the order in which they were made.
-func setOrder(changes []event) {
-	for i := 1; i < len(changes); i++ {
-		changes[i].order = changes[i-1].order
-		if changes[i].key() <= changes[i-1].key() {
-			changes[i].order++
-		}
-	}
-}
-
 // rank is the part of an event that determines its place in operation order, apart from its key.
 type rank struct {
 	revision int64
@@ -113,7 +103,7 @@ func (b *block) between(first, last packedEvent) iter.Seq[packedEvent] {
 
 // between returns the events from first to last, inclusive. They must have the same revision.
 func (l eventList) between(first, last *event) iter.Seq[*event] {
-	revision := Changes{l[l.find(first.revision):l.find(first.revision+1)]}
+	revision := Changes{events: l[l.find(first.revision):l.find(first.revision+1)]}
 	found := revision.In(record.Span{Start: first.key(), End: last.key() + "\x00"})
 	return eventList(found.events).from(first.revision)
 }

@@ -29,7 +29,7 @@ func TestHugeRevisionIsNotCopied(t *testing.T) {
 		s := newStore(limits)
 		s.create(keys...)
 		var changes Changes
-		for changes = range s.read().Revisions(0) {
+		for changes = range s.read().Revisions(0, 1<<30) {
 		}
 		noValues := func(Event, int) (next, prev bool) { return false, false }
 		for method, read := range map[string]func(func(Event) bool){

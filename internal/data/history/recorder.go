@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"pontoon/internal/data/record"
 )
@@ -12,7 +11,7 @@ import (
 // Recorder is the writable side of the history. It is not safe for concurrent use.
 type Recorder struct {
 	contents
-	changes []event // the changes for the next revision; Finish moves them to events
+	pending pending // the changes for the next revision
 }
 
 // NewRecorder returns a recorder without events.
@@ -36,59 +35,57 @@ func (r *Recorder) History(revision, data int64) History {
 // Add adds a change to the next revision: next has replaced prev. One of them can be record.None. The order of the
 // calls is recorded (see Event.Order), so it must be the same on all members.
 func (r *Recorder) Add(prev, next record.Record) {
-	r.changes = append(r.changes, event{prev: prev, next: next})
+	r.pending.add(change{event: event{prev: prev, next: next}})
 }
 
-// Expect makes room for n more calls of Add, which would otherwise copy a large revision several times.
-func (r *Recorder) Expect(n int) { r.changes = slices.Grow(r.changes, n) }
+// AddDeletes is like Add for each of the records, which must be in key order. It keeps the slice, and needs no other
+// memory for them. data is the argument for the next call of Archive.
+func (r *Recorder) AddDeletes(deleted []record.Record, data int64) {
+	r.pending.add(change{event: event{prev: deleted[0]}, following: deleted[1:]})
+	r.pending.data = data
+}
 
 // Finish turns the added changes into the events of a revision, and reports whether there were any changes. If a key
 // was changed several times, only the net effect remains, at the position of the last change. Revisions must increase.
+//
+// The list of events needs more memory for a small key than the store does, so it cannot hold a delete of all keys. As
+// soon as such a revision exceeds Limits.Recent by itself, Archive is certain to move all of it, and Finish adds the rest
+// straight to the archive. The result is the same, byte for byte.
 func (r *Recorder) Finish(revision int64, author string) bool {
-	if len(r.changes) == 0 {
+	p := &r.pending
+	if len(p.changes) == 0 {
 		return false
 	}
+	r.grow(len(p.changes))
 
-	// The sort is stable, so the changes of each key remain in the order in which they were made.
-	if len(r.changes) > 1 {
-		if !r.format12 {
-			setOrder(r.changes)
+	size := int64(0)
+	last := &r.archive.last
+	for e := range p.merged {
+		e.revision = revision
+		e.author = author
+		e.format12 = r.format12
+		if r.format12 {
+			e.order = 0
 		}
-		slices.SortStableFunc(r.changes, func(a, b event) int { return strings.Compare(a.key(), b.key()) })
-	}
-	r.grow(len(r.changes))
-	for rest := r.changes; len(rest) > 0; {
-		var e event
-		e, rest = mergeFirstKey(rest)
-		// Both records are absent if the key was created and deleted in one revision.
-		if e.prev != record.None || e.next != record.None {
-			e.revision = revision
-			e.author = author
-			r.append(e)
+		if last.skipKeys {
+			last.add(&e)
+			continue
 		}
-	}
 
-	clear(r.changes) // so that the reused slice does not keep the records in memory
-	r.changes = r.changes[:0]
-	if cap(r.changes) > maxReusedChanges {
-		r.changes = nil
+		r.append(e)
+		size += e.size()
+		if p.following > 0 && size > r.limits.Recent {
+			r.archiveExcess(p.data)
+			last.bases = slices.Grow(last.bases, len(p.changes)+p.following)
+			last.skipKeys = true
+		}
 	}
+	if last.skipKeys {
+		last.skipKeys = false
+		last.keys = nil
+	}
+	p.reset()
 	return true
-}
-
-// maxReusedChanges keeps a huge delete from leaving a huge buffer behind.
-const maxReusedChanges = 1 << 14
-
-// mergeFirstKey merges the changes of the first key into one event, and returns the changes of the other keys.
-func mergeFirstKey(changes []event) (merged event, rest []event) {
-	merged, rest = changes[0], changes[1:]
-	key := merged.key()
-	for len(rest) > 0 && rest[0].key() == key {
-		merged.next = rest[0].next
-		merged.order = rest[0].order
-		rest = rest[1:]
-	}
-	return merged, rest
 }
 
 // grow makes room for n more events.
@@ -109,21 +106,8 @@ func (r *Recorder) append(e event) {
 	r.sum += e.hash
 }
 
-// Rollback discards all changes after a revision, finished or not. Only Add and Finish may have changed r since that
-// revision. A History or clone that contains the discarded changes must not be used again.
-func (r *Recorder) Rollback(revision int64) {
-	r.changes = nil
-	r.index = new(keyIndex[*event])
-	for i, e := range slices.Backward(r.events) {
-		if e.revision <= revision {
-			break
-		}
-		r.size -= e.size()
-		r.sum -= e.hash
-		r.events[i] = event{} // frees its records
-		r.events = r.events[:i]
-	}
-}
+// Rollback discards the changes since the last call of Finish.
+func (r *Recorder) Rollback() { r.pending.reset() }
 
 // Clone returns an independent copy of the finished revisions in constant time. The clone shares r's events until it
 // adds one of its own.
@@ -160,7 +144,7 @@ func (r *Recorder) Check(decoded *Recorder) error {
 		return fmt.Errorf("archive: got %v, expected %v", r.archive.derived(), decoded.archive.derived())
 	case !slices.Equal(r.events, decoded.events):
 		return errors.New("the history does not match the entries")
-	case len(r.changes) > 0:
+	case len(r.pending.changes) > 0:
 		return errors.New("a revision was not finished")
 	}
 	return nil

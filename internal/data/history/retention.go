@@ -145,7 +145,7 @@ func (r *Recorder) archiveExcess(data int64) {
 		r.remove(revision)
 	}
 	if a.last.isComplete(maxBlock) {
-		a.last.keys = nil // after a huge delete, the index is huge too
+		a.last.keys = nil // after a huge revision, the index is huge too
 	}
 }
 

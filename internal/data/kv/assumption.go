@@ -39,8 +39,8 @@ func (s *State) Conflict(a *Assumption, ops []TxnOp) (key string, revision int64
 		if r.Number <= a.Since {
 			break
 		}
-		for i := range r.Changes {
-			if c := &r.Changes[i]; a.Span.Contains(c.Key) && s.violates(c, a, ops) {
+		for c := range r.Changes {
+			if a.Span.Contains(c.Key) && s.violates(c, a, ops) {
 				return c.Key, r.Number, true
 			}
 		}
@@ -52,7 +52,7 @@ func (s *State) violates(c *history.KeyChange, a *Assumption, ops []TxnOp) bool 
 	if a.Strict && !c.Leased() {
 		return true
 	}
-	if before, existed := c.Before(); existed && before.ModRevision <= a.Kept {
+	if before := c.Before(); before != record.None && before.ModRevision() <= a.Kept {
 		return true
 	}
 	now, exists := s.Get(c.Key)

@@ -53,7 +53,7 @@ func TestAuthors(t *testing.T) {
 func describeRevisions(h history.History) (all []string) {
 	for r := range h.Backward(h.Revision()) {
 		text := fmt.Sprint(r.Number, " ", r.Author)
-		for _, c := range r.Changes {
+		for c := range r.Changes {
 			text += " "
 			if c.Deleted {
 				text += "-"

@@ -110,7 +110,9 @@ func TestTraceCoversResults(t *testing.T) {
 		old.Set(v)
 		switch v.Kind() {
 		case reflect.Pointer:
-			visit(path, v.Elem())
+			if path != ".Txn.History" { // the hash of the state covers it
+				visit(path, v.Elem())
+			}
 			return
 		case reflect.Struct:
 			for i := range v.NumField() {

@@ -107,7 +107,7 @@ func TestBeforeDrop(t *testing.T) {
 		if h.Compacted() >= next {
 			t.Errorf("revision %d is missing in a history from %d to %d", next, h.Compacted()+1, h.Revision())
 		}
-		for c := range h.Revisions(next) {
+		for c := range h.Revisions(next, 1<<30) {
 			got = append(got, c.Revision())
 		}
 		next = h.Revision() + 1
@@ -163,7 +163,7 @@ func TestChanges(t *testing.T) {
 		}
 		return text
 	}
-	for c := range s.History().Revisions(4) {
+	for c := range s.History().Revisions(4, 1<<30) {
 		puts, deletes := c.Split()
 		for _, row := range []struct {
 			c    history.Changes
@@ -179,7 +179,7 @@ func TestChanges(t *testing.T) {
 			}
 		}
 	}
-	for c := range s.History().Revisions(3) {
+	for c := range s.History().Revisions(3, 1<<30) {
 		if puts, deletes := c.Split(); puts.Len() != 1 || deletes.Len() != 0 || c.Revision() != 3 {
 			t.Errorf("revision %d has %d puts and %d deletes, want revision 3 with 1 put and no deletes",
 				c.Revision(), puts.Len(), deletes.Len())
@@ -388,15 +388,14 @@ func TestArchiveReadsLikeList(t *testing.T) {
 			fmt.Fprintln(&text, "before:", e, ok)
 		}
 		for r := range h.Backward(from) {
-			for _, c := range r.Changes {
-				e, ok := c.Before()
-				fmt.Fprintln(&text, r.Number, r.Author, c.Key, c.Deleted, e, ok)
+			for c := range r.Changes {
+				fmt.Fprintln(&text, r.Number, r.Author, c.Key, c.Deleted, c.Before().Entry())
 			}
 			if r.Number <= from-int64(limit) {
 				break
 			}
 		}
-		for c := range h.Revisions(from) {
+		for c := range h.Revisions(from, 1<<30) {
 			fmt.Fprintln(&text, slices.Collect(c.Events()))
 			if c.Revision() >= from+int64(limit) {
 				break

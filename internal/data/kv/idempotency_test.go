@@ -47,8 +47,8 @@ func TestIdempotencyReplays(t *testing.T) {
 			if want.Txn != nil && want.Txn.Ops != nil {
 				for i := range want.Txn.Ops {
 					want.Txn.Ops[i].Entry.Value = nil
-					want.Txn.Ops[i].Records = nil
 				}
+				want.Txn.History = nil
 			}
 			if !reflect.DeepEqual(again, want) {
 				t.Errorf("\n got %s\nwant %s", resultText(again), resultText(want))

@@ -157,7 +157,6 @@ func (m *model) once(c *Command) Result {
 		txn.Ops = slices.Clone(txn.Ops)
 		for i := range txn.Ops {
 			txn.Ops[i].Entry.Value = nil
-			txn.Ops[i].Records = nil
 		}
 		k.result.Txn = &txn
 	}
@@ -568,9 +567,6 @@ func (m *model) txnOp(o *TxnOp, wall int64, out *TxnResult) OpResult {
 		r.Entry = m.put(o.Key, value, ttl, lease, wall)
 		out.Put++
 	case OpDeleteRange:
-		for _, key := range m.keys(o.Span) {
-			r.Records = append(r.Records, record.New(new(m.entries[key])))
-		}
 		r.Deleted = m.deleteSpan(o.Span)
 		out.Deleted += r.Deleted
 	case OpGet:
@@ -753,7 +749,9 @@ func resultText(r Result) string {
 		lease = fmt.Sprintf("%+v", *r.Lease)
 	}
 	if r.Txn != nil {
-		txn = fmt.Sprintf("%+v", *r.Txn)
+		plain := *r.Txn
+		plain.History = nil // see TestResultHasDeletedEntries
+		txn = fmt.Sprintf("%+v", plain)
 	}
 	r.Lease, r.Txn = nil, nil
 	return fmt.Sprintf("%+v lease %s txn %s\n", r, lease, txn)

@@ -13,8 +13,8 @@ import (
 )
 
 // applyUnchecked is apply for large states, which take too long to check after each command.
-func applyUnchecked(s *State, commands ...Command) {
-	s.Apply(s.Applied()+1, &Batch{Commands: commands}, nil)
+func applyUnchecked(s *State, commands ...Command) []Result {
+	return s.Apply(s.Applied()+1, &Batch{Commands: commands}, nil)
 }
 
 // randomPut returns a put whose value the archive cannot compress.
@@ -154,7 +154,7 @@ func TestTotalLimit(t *testing.T) {
 
 	h := s.History()
 	next := h.Compacted() + 1
-	for c := range h.Revisions(0) {
+	for c := range h.Revisions(0, 1<<30) {
 		if c.Revision() != next {
 			t.Fatalf("revision %d is missing", next)
 		}

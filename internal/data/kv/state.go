@@ -52,6 +52,8 @@ type State struct {
 	hadCheckpoint bool           // whether there was a checkpoint since this state was created or read
 	lastAdvance   ClockAdvance   // only Wall and Seen are set; see LastAdvance
 	lastPath      btree.PathHint // see getForUpdate
+	dataBefore    int64          // the result of Memory before the current command
+	tentative     bool           // the current command is certain to be undone, so the history ignores it
 
 	beforeDrop func(h history.History, to int64) // see BeforeDrop
 }
@@ -104,12 +106,12 @@ func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 // applyCommand runs one command, and then does the housekeeping that follows every command.
 func (s *State) applyCommand(c *Command, index uint64) Result {
 	before := s.footprint(c)
-	dataBefore := s.Memory()
+	s.dataBefore = s.Memory()
 	result := s.run(c, index)
 	result.Changed = s.footprint(c) != before
 
 	s.leases.dropOrphans()
-	s.trimHistory(dataBefore)
+	s.trimHistory()
 	if s.revision > before.revision {
 		s.history.SetTime(before.revision+1, max(c.Wall, c.Advance.Wall)/1000)
 	}
@@ -208,7 +210,7 @@ func (s *State) delete(c *Command, _ uint64) Result {
 
 // deleteRange deletes all keys of a span at one revision.
 func (s *State) deleteRange(c *Command, _ uint64) Result {
-	deleted := int64(len(s.deleteSpan(c.Span)))
+	deleted := s.deleteSpan(c.Span)
 	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Deleted: deleted}
 }
@@ -268,18 +270,35 @@ func (s *State) store(old *record.Entry, key string, value []byte, lease int64) 
 	return s.entry(r)
 }
 
-// deleteSpan deletes the keys of the span at the next revision and returns their records, in key order.
-func (s *State) deleteSpan(span record.Span) []record.Record {
-	var deleted []record.Record // collected first, because the tree must not change during a walk
-	s.items.walk(span, false, func(r record.Record) bool {
-		deleted = append(deleted, r)
-		return true
-	})
-	s.history.Expect(len(deleted))
-	for _, r := range deleted {
-		s.deleteKey(r.Key())
+// deleteBatch is the number of records that a large delete collects at a time. The tree shrinks with each batch by
+// more than the batch needs, so the delete fits in the memory of a full store.
+const deleteBatch = 4096
+
+// deleteSpan deletes the keys of the span at the next revision and returns their number.
+func (s *State) deleteSpan(span record.Span) (deleted int64) {
+	for {
+		var batch []record.Record // collected first, because the tree must not change during a walk
+		s.items.walk(span, false, func(r record.Record) bool {
+			batch = append(batch, r)
+			return len(batch) < deleteBatch
+		})
+		s.deleteRecords(batch)
+		deleted += int64(len(batch))
+		if len(batch) < deleteBatch {
+			return deleted
+		}
 	}
-	return deleted
+}
+
+// deleteRecords deletes current records, which must be in key order, at the next revision. It keeps the slice.
+func (s *State) deleteRecords(records []record.Record) {
+	for _, r := range records {
+		s.items.DeleteHint(r, &s.lastPath)
+		s.updateSums(r, record.None)
+	}
+	if len(records) > 0 && !s.tentative {
+		s.history.AddDeletes(records, s.dataBefore)
+	}
 }
 
 // setRecord inserts or replaces the record of a key at the next revision.
@@ -297,7 +316,9 @@ func (s *State) deleteKey(key string) {
 // noteChange updates the sums after next has replaced prev in items, and adds the change to the history.
 func (s *State) noteChange(prev, next record.Record) {
 	s.updateSums(prev, next)
-	s.history.Add(prev, next)
+	if !s.tentative {
+		s.history.Add(prev, next)
+	}
 }
 
 // updateSums updates everything that is derived from the entries after next has replaced prev: the digest, the size,
@@ -430,14 +451,14 @@ func (s *State) Clone() *State {
 	return &c
 }
 
-// savepoint returns a function that undoes the current command. The command may only append to the history, and must
-// not call the BeforeDrop hook, so that no reader has seen its events. Puts, grants and transactions qualify.
+// savepoint returns a function that undoes the current command, which must not have created a revision or called the
+// BeforeDrop hook by then.
 func (s *State) savepoint() (undo func()) {
 	saved := s.Clone()
 	saved.beforeDrop = s.beforeDrop
 	return func() {
 		// The clone's history would have to copy all events at its next change, so keep the original.
-		s.history.Rollback(saved.revision)
+		s.history.Rollback()
 		saved.history = s.history
 		*s = *saved
 	}

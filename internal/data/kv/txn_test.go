@@ -175,7 +175,7 @@ func TestTxnResults(t *testing.T) {
 		TxnOp{Op: OpGet, Span: record.Span{Start: "d"}, KeysOnly: true},
 		TxnOp{Op: OpPut, Key: "b", CreateOnly: true},
 	))[0].Txn
-	a := record.Entry{Key: "a", Value: []byte("1"), CreateRevision: 1, ModRevision: 1, Version: 1}
+	r.History = nil // see TestResultHasDeletedEntries
 	b := record.Entry{Key: "b", Value: []byte("2"), CreateRevision: 2, ModRevision: 2, Version: 1}
 	c := record.Entry{Key: "c", Value: []byte("3"), CreateRevision: 3, ModRevision: 3, Version: 1}
 	d := record.Entry{Key: "d", Value: []byte("4"), CreateRevision: 4, ModRevision: 4, Version: 1}
@@ -183,7 +183,7 @@ func TestTxnResults(t *testing.T) {
 	bare.Value = nil
 	want := &TxnResult{Succeeded: true, Put: 1, Deleted: 1, Skipped: 1, Ops: []OpResult{
 		{Op: OpPut, Entry: d},
-		{Op: OpDeleteRange, Deleted: 1, Records: []record.Record{record.New(&a)}},
+		{Op: OpDeleteRange, Deleted: 1},
 		{Op: OpGet, Items: []record.Entry{b, c}, Count: 3},
 		{Op: OpGet, Items: []record.Entry{bare}, Count: 1},
 		{Op: OpPut, Existed: true, Skipped: true},
@@ -472,5 +472,23 @@ func TestUndoKeepsBeforeDrop(t *testing.T) {
 	apply(t, s, put("k", ""), dropThrough(1))
 	if calls != 1 {
 		t.Errorf("the BeforeDrop function was called %d times, want 1", calls)
+	}
+}
+
+func TestResultHasDeletedEntries(t *testing.T) {
+	for _, recent := range []int64{0, 1 << 20} {
+		s := NewClusterState()
+		apply(t, s, limitHistory(1, recent), put("a", "1"), put("b", "2")) // with 0, the history is dropped at once
+		ops := []TxnOp{{Op: OpGet, Limit: 1}, {Op: OpDeleteRange}}
+		result := apply(t, s, Command{Op: OpTxn, Txn: &Txn{Then: ops}}, put("a", "later"))[0]
+
+		got := ""
+		result.Txn.History.Events(result.Revision, func(e history.Event) bool {
+			got += e.Prev.Key + string(e.Prev.Value)
+			return true
+		})
+		if got != "a1b2" {
+			t.Errorf("with %d bytes of recent events, the deleted entries are %q, want a1b2", recent, got)
+		}
 	}
 }

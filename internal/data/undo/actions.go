@@ -27,6 +27,8 @@ const (
 	maxPause = 2 * time.Second
 	// maxOpenRows limits the rows that are extended at the same time, because each change is compared with all of them.
 	maxOpenRows = 1000
+	// hugeRevision is the number of keys from which a revision starts its row, so that they need not be remembered.
+	hugeRevision = 1 << 18
 )
 
 // pattern is what the revisions of a row have in common.
@@ -40,13 +42,13 @@ type pattern struct {
 	severalKeys   bool // deleting a prefix is not part of deleting a single key just before
 }
 
-func patternOf(r *history.Revision) pattern {
+func patternOf(r *revision) pattern {
 	if r.Series != "" {
 		return pattern{author: r.Author, series: r.Series, puts: true, deletes: true}
 	}
-	p := pattern{author: r.Author, folder: folderOf(prefixOf(r)), severalKeys: len(r.Changes) > 1}
-	for i := range r.Changes {
-		if r.Changes[i].Deleted {
+	p := pattern{author: r.Author, folder: folderOf(prefixOf(r)), severalKeys: r.count > 1}
+	for c := range r.changes {
+		if c.Deleted {
 			p.deletes = true
 		} else {
 			p.puts = true
@@ -98,7 +100,7 @@ type grouper struct {
 
 func (g *grouper) run(to int64) error {
 	marksLeft := len(g.marked)
-	err := g.log.backward(Range{Last: to}, func(r *history.Revision) bool {
+	err := g.log.backward(Range{Last: to}, func(r *revision) bool {
 		at := g.log.History.Time(r.Number)
 		p := patternOf(r)
 		g.close(func(open *row) bool {
@@ -106,8 +108,8 @@ func (g *grouper) run(to int64) error {
 			return !continuesSeries && !isClose(at, open.Time)
 		})
 
-		keep(r, g.log.lists)
-		if len(r.Changes) > 0 {
+		r.keep(g.log.lists)
+		if r.count > 0 {
 			g.add(r, p, at)
 		}
 		if g.marked[r.Number] {
@@ -123,11 +125,11 @@ func (g *grouper) run(to int64) error {
 }
 
 // add adds a revision to the row with its pattern, and tells the other rows about it.
-func (g *grouper) add(r *history.Revision, p pattern, at time.Time) {
+func (g *grouper) add(r *revision, p pattern, at time.Time) {
 	g.close(func(open *row) bool { return open.pattern == p && !open.accepts(r) })
 	hasRow := slices.ContainsFunc(g.open, func(open *row) bool { return open.pattern == p })
 	if !hasRow && g.rowsLeft > 0 {
-		g.start(p, r.Changes[0].Key)
+		g.start(p, r.first.Key)
 	}
 
 	for _, open := range g.open {
@@ -135,10 +137,11 @@ func (g *grouper) add(r *history.Revision, p pattern, at time.Time) {
 			open.skip(r)
 			continue
 		}
-		open.prepend(r, at)
+		open.hasStart = r.count >= hugeRevision
+		open.prepend(r, at, open.hasStart)
 		open.marked = open.marked || g.marked[r.Number]
-		isPermanent := func(c history.KeyChange) bool { return !c.Leased() }
-		open.undoable = open.undoable || slices.ContainsFunc(r.Changes, isPermanent)
+		isPermanent := func(c *history.KeyChange) bool { return !c.Leased() }
+		open.undoable = open.undoable || r.has(isPermanent)
 	}
 }
 
@@ -169,6 +172,7 @@ type row struct {
 	pattern  pattern
 	undoable bool // not all of its keys have leases
 	marked   bool
+	hasStart bool // no earlier revision can join it
 
 	// The scope widens as revisions are added, but always contains key. So to tell whether it has come to contain a
 	// skipped change, it is enough to know the longest prefix that any such change shares with key.
@@ -183,9 +187,8 @@ type row struct {
 const sameKey = math.MaxInt
 
 // skip records a revision that belongs to another row.
-func (w *row) skip(r *history.Revision) {
-	for i := range r.Changes {
-		c := &r.Changes[i]
+func (w *row) skip(r *revision) {
+	for c := range r.changes {
 		switch {
 		case !c.Deleted && !w.pattern.puts: // the undo is limited to deletes
 		case c.Deleted:
@@ -209,15 +212,15 @@ func (w *row) note(key string) {
 }
 
 // accepts reports whether an earlier revision with the row's pattern can join it.
-func (w *row) accepts(r *history.Revision) bool {
+func (w *row) accepts(r *revision) bool {
 	// Undoing a wrong value must not delete the key, and after a delete it would be unclear which value to bring back.
-	startsOrEndsKey := func(c history.KeyChange) bool { return w.has(c.Key) && (c.Deleted || c.Created()) }
-	if slices.ContainsFunc(r.Changes, startsOrEndsKey) {
+	startsOrEndsKey := func(c *history.KeyChange) bool { return w.keys[hashOf(c.Key)] && (c.Deleted || c.Created()) }
+	if w.hasStart || r.has(startsOrEndsKey) {
 		return false
 	}
 
-	createsDeleted := func(c history.KeyChange) bool { return c.Key == w.deleted && c.Created() }
-	if !slices.ContainsFunc(r.Changes, createsDeleted) {
+	createsDeleted := func(c *history.KeyChange) bool { return c.Key == w.deleted && c.Created() }
+	if !r.has(createsDeleted) {
 		w.note(w.deleted)
 	}
 	w.deleted = ""

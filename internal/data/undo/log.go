@@ -1,9 +1,6 @@
 package undo
 
 import (
-	"slices"
-	"strings"
-
 	"pontoon/api"
 	"pontoon/internal/data/history"
 )
@@ -22,7 +19,7 @@ type Log struct {
 	// and a busy lock would crowd out all other changes.
 	ListLeased bool
 
-	Stop func() error // called for each revision; if it returns an error, the method fails
+	Stop func() error // called regularly; if it returns an error, the method fails
 }
 
 // Range is a range of revisions, including both ends.
@@ -30,31 +27,20 @@ type Range struct{ First, Last int64 }
 
 // backward calls visit for each revision in a range, newest first, until it returns false. The revisions have only the
 // changes that the client may read; those without any are skipped.
-func (l *Log) backward(within Range, visit func(*history.Revision) bool) error {
-	for r := range l.History.Backward(within.Last) {
-		if r.Number < within.First {
+func (l *Log) backward(within Range, visit func(*revision) bool) error {
+	r := revision{stop: l.Stop}
+	for next := range l.History.Backward(within.Last) {
+		if next.Number < within.First {
 			break
 		}
-		if err := l.Stop(); err != nil {
-			return err
-		}
-		keep(r, func(c *history.KeyChange) bool { return l.Readable(c.Key) })
-		if len(r.Changes) > 0 && !visit(r) {
+		r.load(next)
+		r.keep(func(c *history.KeyChange) bool { return l.Readable(c.Key) })
+		more := r.count == 0 || visit(&r)
+		if r.err != nil || !more {
 			break
 		}
 	}
-	return nil
-}
-
-// keep removes the changes for which f returns false.
-func keep(r *history.Revision, f func(*history.KeyChange) bool) {
-	kept := r.Changes[:0]
-	for i := range r.Changes {
-		if f(&r.Changes[i]) {
-			kept = append(kept, r.Changes[i])
-		}
-	}
-	r.Changes = kept
+	return r.err
 }
 
 // selects reports whether a change has a selected key and a selected type.
@@ -70,21 +56,22 @@ func (l *Log) selects(c *history.KeyChange) bool {
 func (l *Log) Before(within Range) (*api.Action, Source, error) {
 	var all summary
 	old := oldVersions{keepLatest: l.NoPuts}
-	err := l.backward(within, func(r *history.Revision) bool {
-		keep(r, l.selects)
-		if len(r.Changes) > 0 {
-			all.prepend(r, l.History.Time(r.Number))
-			old.goBack(r, r.Number == within.First)
+	err := l.backward(within, func(r *revision) bool {
+		r.keep(l.selects)
+		if r.count > 0 {
+			isFirst := r.Number == within.First
+			all.prepend(r, l.History.Time(r.Number), isFirst)
+			old.goBack(r, isFirst)
 		}
 		return true
 	})
-	if err != nil || len(old.versions) == 0 {
-		return nil, fromSlice(nil), err
+	if err != nil || old.versions.Len() == 0 {
+		return nil, new(versionList).source(), err
 	}
 
 	action := all.action()
 	action.Undo = l.query(&action)
-	return &action, fromUnsorted(old.versions), nil
+	return &action, old.versions.source(), nil
 }
 
 // BelongsTogether reports whether watchers rely on getting all keys of an action at once, so that they must not see a mix
@@ -103,11 +90,6 @@ func (l *Log) BelongsTogether(a *api.Action) bool {
 	return false
 }
 
-func fromUnsorted(versions []Version) Source {
-	slices.SortFunc(versions, func(a, b Version) int { return strings.Compare(a.Key, b.Key) })
-	return fromSlice(versions)
-}
-
 // query returns the query for /v1/undo that selects the changes of l in the revisions of an action.
 func (l *Log) query(a *api.Action) string {
 	q := l.Keys.query()
@@ -124,41 +106,29 @@ func (l *Log) query(a *api.Action) string {
 // oldVersions collects the versions of keys before a range, from its last revision to its first.
 type oldVersions struct {
 	keepLatest bool // use the latest version of each key that had no lease
-	versions   []Version
+	versions   versionList
 	index      map[string]int // positions in versions
 }
 
 // goBack records the versions before the changes of a revision. No key is looked up after the range's first revision,
-// so its keys are not indexed. That halves the memory for a single huge delete.
-func (o *oldVersions) goBack(r *history.Revision, isFirst bool) {
+// so its keys are not indexed, which saves most of the memory for a single huge delete.
+func (o *oldVersions) goBack(r *revision, isFirst bool) {
 	if o.index == nil {
 		o.index = map[string]int{}
-		o.versions = make([]Version, 0, len(r.Changes))
 	}
-	for i := range r.Changes {
-		v := versionBefore(&r.Changes[i], r.Number)
-		at, changedAgain := o.index[v.Key]
-		switch {
-		case !changedAgain:
+	for c := range r.changes {
+		v := listed{record: orMissing(c.Before(), c.Key)}
+		if !c.Deleted {
+			v.replacedBy = r.Number
+		}
+		at, changedAgain := o.index[c.Key]
+		if !changedAgain {
 			if !isFirst {
-				o.index[v.Key] = len(o.versions)
+				o.index[c.Key] = o.versions.Len()
 			}
-			o.versions = append(o.versions, v)
-		case !o.keepLatest || o.versions[at].Leased:
-			v.ReplacedBy = o.versions[at].ReplacedBy
-			o.versions[at] = v
+			o.versions.add(v)
+		} else if later := o.versions.at(at); !o.keepLatest || later.record.Entry().Lease != 0 {
+			later.record = v.record
 		}
 	}
-}
-
-// versionBefore returns the version that a change at the given revision replaced or deleted.
-func versionBefore(c *history.KeyChange, revision int64) Version {
-	v := Version{Key: c.Key}
-	if before, existed := c.Before(); existed {
-		v = versionOf(&before)
-	}
-	if !c.Deleted {
-		v.ReplacedBy = revision
-	}
-	return v
 }

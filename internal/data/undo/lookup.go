@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"math"
 	"slices"
-	"strings"
-
-	"github.com/cespare/xxhash/v2"
 
 	"pontoon/api"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/record"
 )
 
 // This file finds the arguments for an undo when the user has selected only keys.
@@ -18,34 +16,34 @@ import (
 // LatestChange returns the latest revision up to the given one with a selected change, or 0 if there is none. created
 // reports whether the first selected key of that revision was missing before the change. The key's create revision does
 // not show this, because one transaction can delete a key and write it again.
-func (l *Log) LatestChange(to int64) (revision int64, created bool, err error) {
-	err = l.backward(Range{Last: to}, func(r *history.Revision) bool {
-		keep(r, l.selects)
-		if len(r.Changes) > 0 {
-			revision = r.Number
-			created = r.Changes[0].Created()
+func (l *Log) LatestChange(to int64) (latest int64, created bool, err error) {
+	err = l.backward(Range{Last: to}, func(r *revision) bool {
+		r.keep(l.selects)
+		if r.count > 0 {
+			latest = r.Number
+			created = r.first.Created()
 		}
-		return revision == 0
+		return latest == 0
 	})
-	return revision, created, err
+	return latest, created, err
 }
 
 // HasLaterValues reports whether the history has a later value for any selected key that is missing from base. A later
 // value is one that was written after the given revision, without a lease. HasLaterValues reads the whole history
 // unless it finds such a value.
-func (l *Log) HasLaterValues(base *kv.View, revision int64) (found bool, err error) {
-	replacesLaterValue := func(c history.KeyChange) bool {
+func (l *Log) HasLaterValues(base *kv.View, since int64) (found bool, err error) {
+	replacesLaterValue := func(c *history.KeyChange) bool {
 		if !l.Keys.Has(c.Key) || c.Leased() {
 			return false
 		}
 		if _, exists := base.Get(c.Key); exists {
 			return false
 		}
-		before, _ := c.Before()
-		return before.ModRevision > revision && before.Lease == 0
+		before := c.Before().Entry()
+		return before.ModRevision > since && before.Lease == 0
 	}
-	err = l.backward(Range{Last: base.Revision()}, func(r *history.Revision) bool {
-		found = slices.ContainsFunc(r.Changes, replacesLaterValue)
+	err = l.backward(Range{Last: base.Revision()}, func(r *revision) bool {
+		found = r.has(replacesLaterValue)
 		return !found
 	})
 	return found, err
@@ -76,7 +74,7 @@ func (l *Log) Candidates(base *kv.View) (Candidates, error) {
 	deletes := *l
 	deletes.NoPuts = true
 	revisions, leased, err := deletes.latestDeletes(base)
-	c := Candidates{Leased: fromUnsorted(leased)}
+	c := Candidates{Leased: leased.source()}
 	if err != nil || len(revisions) == 0 {
 		return c, err
 	}
@@ -96,12 +94,12 @@ func (l *Log) Candidates(base *kv.View) (Candidates, error) {
 // last, apart from those of keys with leases.
 func (l *Log) endsWithDeletes(first, last int64) (only bool, err error) {
 	only = true
-	err = l.backward(Range{first, last}, func(r *history.Revision) bool {
-		keep(r, func(c *history.KeyChange) bool {
+	err = l.backward(Range{first, last}, func(r *revision) bool {
+		r.keep(func(c *history.KeyChange) bool {
 			isCandidate := r.Number == first && c.Deleted
 			return l.selects(c) && !c.Leased() && !isCandidate
 		})
-		only = len(r.Changes) == 0
+		only = r.count == 0
 		return only
 	})
 	return only, err
@@ -109,19 +107,19 @@ func (l *Log) endsWithDeletes(first, last int64) (only bool, err error) {
 
 // latestDeletes finds the latest delete of each key that is missing in base. It returns the revisions of those that an
 // undo can reverse, and the keys of the others.
-func (l *Log) latestDeletes(base *kv.View) (revisions map[int64]bool, leased []Version, err error) {
+func (l *Log) latestDeletes(base *kv.View) (revisions map[int64]bool, leased versionList, err error) {
 	revisions = map[int64]bool{}
-	seen := map[uint64]bool{} // hashes of keys
-	err = l.backward(Range{Last: base.Revision()}, func(r *history.Revision) bool {
-		keep(r, l.selects)
-		for _, c := range r.Changes {
-			hash := xxhash.Sum64String(c.Key)
+	seen := keySet{}
+	err = l.backward(Range{Last: base.Revision()}, func(r *revision) bool {
+		r.keep(l.selects)
+		for c := range r.changes {
+			hash := hashOf(c.Key)
 			if _, exists := base.Get(c.Key); exists || seen[hash] {
 				continue
 			}
 			seen[hash] = true
 			if c.Leased() {
-				leased = append(leased, Version{Key: strings.Clone(c.Key), Exists: true, Leased: true})
+				leased.add(listed{record: record.New(&record.Entry{Key: c.Key, Lease: 1})}) // any lease will do
 			} else {
 				revisions[r.Number] = true
 			}

@@ -4,16 +4,18 @@
 // revision in the history, or from a backup. An Undo compares these versions with the store, and turns the differences
 // into a plan and into transactions. So undo and restore have the same rules, whatever the source.
 //
-//	log.go        the changes in a range of revisions
-//	summary.go    how many keys they affect, and where
-//	actions.go    the rows of pontoon history, each with the arguments that undo it
-//	lookup.go     the arguments for a user who has selected only keys
-//	selection.go  which keys are selected
-//	source.go     older versions of keys
-//	plan.go       what happens to each key
-//	undo.go       the transactions
-//	match.go      the same plan for pontoon apply, in a single transaction
-//	review.go     the guard that ties pontoon apply to pontoon diff
+//	log.go          the changes in a range of revisions
+//	revision.go     those of one revision
+//	summary.go      how many keys they affect, and where
+//	actions.go      the rows of pontoon history, each with the arguments that undo it
+//	lookup.go       the arguments for a user who has selected only keys
+//	selection.go    which keys are selected
+//	source.go       older versions of keys
+//	versionlist.go  their compact form
+//	plan.go         what happens to each key
+//	undo.go         the transactions
+//	match.go        the same plan for pontoon apply, in a single transaction
+//	review.go       the guard that ties pontoon apply to pontoon diff
 package undo
 
 import (

@@ -35,34 +35,17 @@ func FromView(v *kv.View, keys Selection) Source {
 	}
 }
 
-// Changed reads s, which comes from the same store as base, and returns the versions that base no longer has. It calls
-// stop for each key, and fails if stop does.
-func (s Source) Changed(base *kv.View, stop func() error) (Source, error) {
-	var changed []Version
+// Changed reads s, which has the versions of old, and returns those that base no longer has. It calls stop for each key,
+// and fails if stop does.
+func (s Source) Changed(old, base *kv.View, stop func() error) (Source, error) {
+	var changed versionList
 	err := s(func(v *Version) error {
 		if now, _ := base.Get(v.Key); now.ModRevision != v.ModRevision {
-			changed = append(changed, *v)
+			changed.add(listed{record: orMissing(old.Record(v.Key), v.Key)})
 		}
 		return stop()
 	})
-	return fromSlice(changed), err
-}
-
-// fromSlice returns a source that releases each version when it has been visited.
-//
-// The sources from the history collect their versions first, so that they do not keep the whole history in memory. When
-// a huge delete is undone, data and history may reach their limit, and the state then drops the delete. The undo can
-// still finish, and needs no second copy of the values that it has already written.
-func fromSlice(versions []Version) Source {
-	return func(visit func(*Version) error) error {
-		for i := range versions {
-			if err := visit(&versions[i]); err != nil {
-				return err
-			}
-			versions[i] = Version{}
-		}
-		return nil
-	}
+	return changed.source(), err
 }
 
 // InOrder returns s, but fails with errs.BadRequest if its keys are not ascending. It is for sources that clients send.

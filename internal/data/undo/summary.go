@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"encoding/binary"
 	"strings"
 	"time"
 
@@ -10,20 +11,27 @@ import (
 	"pontoon/internal/data/history"
 )
 
+// keySet contains hashes of keys. With uint64 instead of an array, padding would make it 70% larger.
+type keySet map[[8]byte]bool
+
+func hashOf(key string) (hash [8]byte) {
+	binary.LittleEndian.PutUint64(hash[:], xxhash.Sum64String(key))
+	return hash
+}
+
 // summary counts the keys of revisions, from the last revision to the first.
 type summary struct {
 	api.Action
-	keys  map[uint64]bool // hashes
+	keys  keySet
 	scope scope
 }
 
-func (s *summary) has(key string) bool { return s.keys[xxhash.Sum64String(key)] }
-
-// prepend adds an earlier revision, which has at least one change.
-func (s *summary) prepend(r *history.Revision, at time.Time) {
+// prepend adds an earlier revision, which has at least one change. If it is known to be the first, its keys need not be
+// remembered.
+func (s *summary) prepend(r *revision, at time.Time, isFirst bool) {
 	if s.keys == nil {
-		s.keys = make(map[uint64]bool, len(r.Changes))
-		s.scope = scope{prefix: r.Changes[0].Key, isKey: true}
+		s.keys = keySet{}
+		s.scope = scope{prefix: r.first.Key, isKey: true}
 		s.LastRevision = r.Number
 		s.LastTime = at
 		s.By = r.Author
@@ -35,12 +43,14 @@ func (s *summary) prepend(r *history.Revision, at time.Time) {
 	s.Time = at
 	s.scope = s.scope.including(r)
 
-	for _, c := range r.Changes {
-		hash := xxhash.Sum64String(c.Key)
+	for c := range r.changes {
+		hash := hashOf(c.Key)
 		if s.keys[hash] {
 			continue
 		}
-		s.keys[hash] = true
+		if !isFirst {
+			s.keys[hash] = true
+		}
 		if c.Deleted {
 			s.Deleted++
 		} else {
@@ -74,8 +84,8 @@ type scope struct {
 const maxShownBytes = 256
 
 // including returns a scope that also contains the keys of a revision.
-func (s scope) including(r *history.Revision) scope {
-	if s.isKey && len(r.Changes) == 1 && r.Changes[0].Key == s.prefix && len(s.prefix) <= maxShownBytes {
+func (s scope) including(r *revision) scope {
+	if s.isKey && r.count == 1 && r.first.Key == s.prefix && len(s.prefix) <= maxShownBytes {
 		return s
 	}
 	prefix := commonPrefix(s.prefix, prefixOf(r))
@@ -93,9 +103,7 @@ func CommonFolder(a, b string) string { return folderOf(commonPrefix(a, b)) }
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
 // prefixOf returns the common prefix of the keys of a revision, which are sorted.
-func prefixOf(r *history.Revision) string {
-	return commonPrefix(r.Changes[0].Key, r.Changes[len(r.Changes)-1].Key)
-}
+func prefixOf(r *revision) string { return commonPrefix(r.first.Key, r.last.Key) }
 
 func commonPrefix(a, b string) string {
 	n := 0

@@ -30,7 +30,7 @@ var allKeys = Select(nil, nil, []string{"*"})
 func TestChanged(t *testing.T) {
 	s := newState(t, "0 al deleted=x same=y written=z; 1 al -deleted created= written=", false)
 	base := viewAt(t, s, 2)
-	source, err := keysAt(t, s, 1, allKeys).WithAbsent(base, allKeys).Changed(base, neverStop)
+	source, err := keysAt(t, s, 1, allKeys).WithAbsent(base, allKeys).Changed(viewAt(t, s, 1), base, neverStop)
 	if got, want := versionsText(t, source), "created deleted=x written=z"; err != nil || got != want {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
@@ -48,7 +48,10 @@ func TestWithAbsent(t *testing.T) {
 
 func TestInOrder(t *testing.T) {
 	for _, second := range []string{"a", "b"} {
-		err := fromSlice([]Version{{Key: "b"}, {Key: second}}).InOrder()(func(*Version) error { return nil })
+		source := Source(func(visit func(*Version) error) error {
+			return errors.Join(visit(&Version{Key: "b"}), visit(&Version{Key: second}))
+		})
+		err := source.InOrder()(func(*Version) error { return nil })
 		if !errors.Is(err, errs.BadRequest) {
 			t.Errorf("key %s after key b returned %v, want BadRequest", second, err)
 		}

@@ -65,13 +65,15 @@ func (k *kept) take() []history.History {
 // isLarge reports whether the events of a revision exceed the limit of a queue.
 func (h *Hub) isLarge(c history.Changes) bool {
 	_, limit := h.queueLimits()
-	return int64(c.Len())*eventBytes+c.Bytes() > limit
+	return c.IsPart || int64(c.Len())*eventBytes+c.Bytes() > limit
 }
 
-// publishLarge is Publish for a revision that exceeds the limit of a queue.
+func (h *Hub) largest() int64 { return cmp.Or(h.limits.largest, MaxLargeBytes) }
+
+// publishLarge is Publish for a revision that exceeds the limit of a queue, or for a part of one.
 func (h *Hub) publishLarge(c history.Changes) {
 	revision := c.Revision()
-	fits := c.Bytes() <= cmp.Or(h.limits.largest, MaxLargeBytes)
+	fits := !c.IsPart && c.Bytes() <= h.largest()
 	if fits {
 		c = c.Clone()
 	}
@@ -108,6 +110,9 @@ func (h *Hub) publishLarge(c history.Changes) {
 		} else if !w.enqueue(&Message{Revision: revision, large: parts}) {
 			dropped = append(dropped, w)
 		}
+	}
+	if c.More {
+		revision-- // a later part may have keys of the remaining watchers
 	}
 	h.finish(revision, dropped)
 }

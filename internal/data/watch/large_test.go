@@ -133,6 +133,40 @@ func TestTooLargeRevision(t *testing.T) {
 	}
 }
 
+// An archived revision that exceeds the limit is never unpacked as a whole. Each part drops the watchers of its keys.
+func TestTooLargeRevisionInParts(t *testing.T) {
+	h := &Hub{}
+	h.SetLargest(200)
+	s := newStore(t, h)
+	s.apply(kv.Command{Op: kv.OpLimitHistory, Limits: &history.Limits{Total: 1 << 20}})
+	watchers := map[string]*Watcher{}
+	for _, prefix := range []string{"a", "b", "c", "d"} {
+		watchers[prefix] = add(t, h, Filter{Spans: []record.Span{record.Prefix(prefix)}}, 0)
+	}
+	s.apply(atomically("a1", "a2", "a3", "a4", "a5", "a6", "c1", "c2", "c3", "d1"), atomically("a1", "b"))
+
+	for c := range s.state.History().Revisions(1, h.largest()) {
+		if c.Len() > 3 {
+			t.Errorf("%d events were unpacked at once, want at most 3", c.Len())
+		}
+		if c.More {
+			h.publishLarge(c)
+			watchers["a1, added between two parts,"] = add(t, h, Filter{Spans: []record.Span{record.Prefix("a1")}}, 0)
+			break
+		}
+	}
+	s.publish()
+	for name, w := range watchers {
+		got, st := takeAll(w, 1)
+		if name == "b" && (got != "2:b" || st.Dropped) {
+			t.Errorf("the watcher of b got %q with %+v, want 2:b and no drop", got, st)
+		}
+		if name != "b" && (got != "" || !st.Dropped || st.Delivered != 0) {
+			t.Errorf("the watcher of %s got %q with %+v, want a drop before revision 1", name, got, st)
+		}
+	}
+}
+
 // If the publisher does not keep up, the oldest changes are discarded, and watchers are dropped before them.
 func TestKeepIsBounded(t *testing.T) {
 	h := &Hub{}
@@ -283,7 +317,7 @@ func TestPublishAfterClose(t *testing.T) {
 	h.Lost() // does not open the hub again
 	s.apply(atomically("a"))
 	s.publish()
-	for c := range s.state.History().Revisions(1) { // as if Close had been called in the middle of PublishHistory
+	for c := range s.state.History().Revisions(1, 1<<30) { // as if Close had been called in the middle of PublishHistory
 		h.publishLarge(c)
 	}
 	if got, st := takeAll(w, 1); got != "" || !st.Closed || st.Delivered != 0 {

@@ -157,7 +157,7 @@ func changesOf(t *rapid.T, revision int64, events []history.Event) (c history.Ch
 	}
 	s := newStore(t, &Hub{})
 	s.apply(atomically(before...), kv.Command{Op: kv.OpBumpRevision, Revision: revision - 1}, atomically(keys...))
-	for c = range s.state.History().Revisions(revision) {
+	for c = range s.state.History().Revisions(revision, 1<<30) {
 	}
 	return c
 }

@@ -19,6 +19,9 @@ type eventMessage struct {
 	events iter.Seq[*history.Event]
 	cache  *eventCache // Nil for events from the history, which other watches are unlikely to need.
 
+	maxMemory     int64 // Above this, events are sent in fragments even if the client has not asked for that.
+	isJSON        bool
+	splits        bool       // The events may be divided.
 	fragmentBytes int        // The size at which a fragment ends.
 	fragments     []fragment // The message is sent once for each of these.
 	current       fragment   // The fragment being sent.
@@ -33,15 +36,32 @@ type fragment struct {
 	size        int // tight upper bound on the encoded size of these events
 }
 
-// load sets the events, and divides them into fragments. Unless the client accepts several, there is at most one.
+// load sets the events, and divides them into fragments. Unless the client accepts several, there is at most one,
+// except for a revision that would not fit in memory. etcd's Go client joins fragments in any case.
 func (m *eventMessage) load(w *oneWatch, events iter.Seq[*history.Event], cache *eventCache) {
 	m.WatchId = w.id
 	m.watch = w
 	m.events = events
 	m.cache = cache
-	m.fragments = m.fragments[:0]
 	m.visited = 0
-	events(m.measure)
+	m.divide(w.fragment)
+	if len(m.fragments) == 1 && m.memory(m.fragments[0]) > m.maxMemory {
+		m.divide(true)
+	}
+}
+
+func (m *eventMessage) divide(splits bool) {
+	m.splits = splits
+	m.fragments = m.fragments[:0]
+	m.events(m.measure)
+}
+
+// memory returns the bytes that encoding a fragment needs.
+func (m *eventMessage) memory(f fragment) int64 {
+	if m.isJSON {
+		return textFactor * int64(f.size+(f.next-f.first)*eventNames)
+	}
+	return int64(f.size)
 }
 
 // measure adds an event to the last fragment, or to a new one.
@@ -54,11 +74,11 @@ func (m *eventMessage) measure(e *history.Event) (more bool) {
 	}
 
 	last := &m.fragments[len(m.fragments)-1]
-	if m.watch.fragment && last.size+size >= m.fragmentBytes {
+	grown := fragment{first: last.first, next: last.next + 1, size: last.size + size}
+	if m.splits && (grown.size >= m.fragmentBytes || m.memory(grown) > m.maxMemory) {
 		m.fragments = append(m.fragments, fragment{first: last.next, next: last.next + 1, size: size})
 	} else {
-		last.next++
-		last.size += size
+		*last = grown
 	}
 	return true
 }

@@ -1,15 +1,20 @@
 package etcdapi
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/fairshare"
+	"pontoon/internal/testing/poll"
 )
 
 // However many fragments a revision has, its events are read only twice: to measure them, and to encode them.
@@ -27,7 +32,7 @@ func TestFragmentsReadEventsTwice(t *testing.T) {
 			}
 		}
 	}
-	m := eventMessage{WatchResponse: &pb.WatchResponse{}, fragmentBytes: 500}
+	m := eventMessage{WatchResponse: &pb.WatchResponse{}, fragmentBytes: 500, maxMemory: 1 << 20}
 	m.load(&oneWatch{fragment: true}, events, nil)
 
 	var got []string
@@ -45,5 +50,21 @@ func TestFragmentsReadEventsTwice(t *testing.T) {
 	}
 	if len(m.fragments) < 10 || reads != 2*len(keys) {
 		t.Errorf("%d fragments needed %d reads, want many fragments and %d reads", len(m.fragments), reads, 2*len(keys))
+	}
+}
+
+// A revision that would not fit in memory is sent in fragments, although the client has not asked for them.
+func TestTooLargeRevisionIsFragmented(t *testing.T) {
+	const keys, valueBytes = 100, 100_000
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(2 << 20) })
+	n.Apply(putsOf(keys, valueBytes))
+
+	c := n.dial(t, clientv3.Config{MaxCallRecvMsgSize: int(n.server.maxCopy())})
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	r := <-c.Watch(ctx, "0", clientv3.WithFromKey(), clientv3.WithRev(2))
+	if len(r.Events) != keys {
+		t.Errorf("the client has joined %d events, with the error %v; want %d", len(r.Events), r.Err(), keys)
 	}
 }

@@ -26,9 +26,9 @@ import (
 // A response that is larger than the whole budget neither waits for other clients' responses nor delays them.
 func TestHugeResponseDelaysNobody(t *testing.T) {
 	const keys, valueBytes = 60, 100_000
-	list := &pb.RangeRequest{Key: []byte("0"), RangeEnd: []byte("a")}
+	list := parse[pb.TxnRequest](t, `success {request_range {key: "0" range_end: "a"}}`) // it copies the values
 	watch := parse[pb.WatchRequest](t, `create_request {key: "0" range_end: "a" start_revision: 2}`)
-	for path, request := range map[string]any{pb.KV_Range_FullMethodName: list, pb.Watch_Watch_FullMethodName: watch} {
+	for path, request := range map[string]any{pb.KV_Txn_FullMethodName: list, pb.Watch_Watch_FullMethodName: watch} {
 		t.Run(path, func(t *testing.T) {
 			n := newTestNode()
 			n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(space.MinBuffer) })

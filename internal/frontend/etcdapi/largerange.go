@@ -11,8 +11,8 @@ import (
 )
 
 // Kubernetes lists 10,000 objects of any size in one call, so a response can be as large as all data, and a copy of it
-// would not fit in memory. A large range is therefore sent straight from the store's values, which never change. It still
-// reserves its whole size, so that huge responses take turns. A frontend.Pin limits the old values that it keeps alive.
+// would not fit in memory. A large range is therefore sent straight from the store's values, which never change. It
+// reserves only the rest, so a slow reader delays no other. A frontend.Pin limits the old values that it keeps alive.
 
 const (
 	largeRange  = 1 << 20 // bytes
@@ -29,6 +29,21 @@ const (
 func isLargeRange(m proto.Message, size int) bool {
 	_, isRange := m.(*pb.RangeResponse)
 	return isRange && size > largeRange
+}
+
+// rangeMemory returns the bytes that sending a large range of the given size needs, apart from the store's values.
+func rangeMemory(r *pb.RangeResponse, size int64, isJSON bool) int64 {
+	largest := 0
+	for _, e := range r.Kvs {
+		largest = max(largest, len(e.Key)+len(e.Value))
+		if len(e.Value) > copiedValue {
+			size += entryBytes - int64(len(e.Value))
+		}
+	}
+	if isJSON { // the entries stay in Memory.Results
+		return smallResponse + textFactor*int64(largest)
+	}
+	return size + messageBytes
 }
 
 // encodeRange encodes a response as parts, which include the store's values, followed by last. It removes these values

@@ -13,6 +13,7 @@ import (
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/undosource"
 )
@@ -78,6 +79,11 @@ func (c *Call) checkProgress() error {
 		return errs.ReadTimeout
 	}
 	return nil
+}
+
+// checkProgressAndHeap returns checkProgress for a read that collects keys from the history.
+func (c *Call) checkProgressAndHeap() func() error {
+	return replica.StopIfHeapExceeds(c.api.limits.MaxHeap, c.checkProgress)
 }
 
 const (
@@ -146,7 +152,7 @@ func (c *Call) changeLog(h history.History, keys undo.Selection) (*undo.Log, err
 		NoPuts:     c.opt.noPuts,
 		NoDeletes:  c.opt.noDeletes,
 		ListLeased: c.opt.isOn(optLeased),
-		Stop:       c.checkProgress,
+		Stop:       c.checkProgressAndHeap(),
 	}, nil
 }
 

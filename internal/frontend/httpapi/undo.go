@@ -81,11 +81,12 @@ func (c *Call) newUndo() (*undoCall, error) {
 
 	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start), series: cmp.Or(uint64(c.opt.series), rand.Uint64())}
 	u.Finder = undosource.Finder{
-		Request: &c.req,
-		Store:   c.api.backend,
-		Backups: c.api.backend.Backups(),
-		Log:     c.api.log,
-		Changes: func(h history.History) (*undo.Log, error) { return c.changeLog(h, keys) },
+		Request:        &c.req,
+		Store:          c.api.backend,
+		Backups:        c.api.backend.Backups(),
+		Log:            c.api.log,
+		StopCollecting: c.checkProgressAndHeap(),
+		Changes:        func(h history.History) (*undo.Log, error) { return c.changeLog(h, keys) },
 	}
 	u.Query = undosource.Query{
 		Keys:         keys,

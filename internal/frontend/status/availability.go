@@ -128,6 +128,9 @@ func (m *availabilityMonitor) checkEnded() {
 		}
 		m.missed = 0
 		m.behind = false
+		if m.check.Err() == nil && !m.o.Health.Load().WasCurrent {
+			m.updateHealth(func(h *consensus.Health) { h.WasCurrent = true })
+		}
 	case errors.Is(m.check.Err(), errs.NoLeader): // the check has already waited for an election
 		m.startCheck()
 	}

@@ -34,6 +34,8 @@ type Finder struct {
 	Log     *zap.Logger
 	// Changes returns the changes in a history that the request selects and that the client may read.
 	Changes func(history.History) (*undo.Log, error)
+	// StopCollecting is like Stop, but also fails if memory is low. An undo that is being applied waits instead.
+	StopCollecting func() error
 
 	skippedUnauthenticated bool // findBackup has passed over a backup that is not authenticated
 }
@@ -107,7 +109,7 @@ func (u *Finder) view(state *kv.State, revision int64) (*kv.View, error) {
 	if err != nil {
 		return nil, futureRevision(revision, state.Revision())
 	}
-	return v, v.Prepare(u.Stop)
+	return v, v.Prepare(u.StopCollecting)
 }
 
 func futureRevision(revision, current int64) error {
@@ -146,7 +148,7 @@ func (u *Finder) fromMoment(state *kv.State) (undo.Source, error) {
 	}
 	u.Plan.Revision = revision
 	u.Plan.Time = h.Time(revision)
-	return u.complete(undo.FromView(old, u.Keys)).Changed(u.Base, u.Stop)
+	return u.complete(undo.FromView(old, u.Keys)).Changed(old, u.Base, u.StopCollecting)
 }
 
 // fromChange returns the keys before the change in the request.

@@ -63,6 +63,7 @@ type Health struct {
 	// BecameOutdated is closed when Outdated is set. It ends the requests that are already waiting.
 	BecameOutdated chan struct{}
 
+	WasCurrent   bool // this member has been up to date at some time since its start
 	Stopping     bool // this member is shutting down
 	LeasesPaused bool // a leader does not advance the lease clock, because the cluster's disks are full
 }
