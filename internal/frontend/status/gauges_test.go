@@ -128,7 +128,8 @@ func TestStatusValues(t *testing.T) {
 	if last := got.Problems[len(got.Problems)-1]; !strings.HasPrefix(last, "a task failed") || got.History.Bytes == 0 {
 		t.Errorf("problems %q, history %+v", got.Problems, got.History)
 	}
-	if cluster, term := r.Raft(); cluster != 0xabc || term != 12 {
+	r.o.Data.Term.Store(11) // nothing of the current term has been applied
+	if cluster, term := r.Raft(); cluster != 0xabc || term != 11 {
 		t.Errorf("cluster %x, term %d", cluster, term)
 	}
 	if m := r.Members(); m[0].Leader || !m[1].Leader || m[0].Role != "learner" {

@@ -300,10 +300,10 @@ func (r *Reporter) getStatus(ctx context.Context, id uint64, path string) (st ap
 	return st, nil
 }
 
-// Raft returns the cluster ID and the current term.
+// Raft returns the cluster ID and, as in etcd, the term of the last applied entry. The current term of a member that is
+// cut off can exceed the majority's, and Patroni rejects members with a lower term than it has seen.
 func (r *Reporter) Raft() (cluster, term uint64) {
-	now := r.o.Raft.Load()
-	return now.Members.ClusterID, now.Term
+	return r.o.Raft.Load().Members.ClusterID, r.o.Data.Term.Load()
 }
 
 // DataLoss returns an error that names a member that has lost committed entries, or nil if none is known.
