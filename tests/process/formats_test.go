@@ -26,6 +26,7 @@ var earlierBuilds = []struct {
 	{"0bb94313", 12, 1},
 	{"1a7cc47e", 13, 1},
 	{"18e0872c", 13, 2},
+	{"8d0f0811", 13, 3},
 }
 
 func TestUpgradeFromEarlierFormats(t *testing.T) {
@@ -39,7 +40,7 @@ func TestUpgradeFromEarlierFormats(t *testing.T) {
 		if build.level == 1 { // members of later levels tell their peers the format
 			tests["empty disk"] = (*upgrade).emptyDisk
 			tests["missing format"] = (*upgrade).missingFormat
-		} else {
+		} else if build.level < membership.Level {
 			tests["postponed"] = func(u *upgrade) { u.postponed(build.level) }
 		}
 		for name, test := range tests {

@@ -24,7 +24,7 @@ package membership
 //
 // Backups: a token can have the time of its name's revocation, in what was a boolean at level 1.
 //
-// Messages: members tell each other their format. Logins expire, because every member accepts such logins.
+// Messages: members tell each other their format.
 //
 // # Level 3
 //

@@ -8,10 +8,8 @@ import (
 	"encoding/hex"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
-	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
 
@@ -22,15 +20,9 @@ import (
 // A client cannot change EXPIRY, because it does not know the key. A backup contains the key, but not the secret, so it
 // is not enough to log in.
 
-// expiringLevel is the feature level from which all members accept logins that expire.
-const expiringLevel = 2
-
-// loginsExpire reports whether this member issues and accepts only logins that expire.
-func (a *Access) loginsExpire() bool { return a.LoginTTL > 0 && a.Tokens.Level() >= expiringLevel }
-
 // limitLogin returns the token to give to a user who has logged in. token is the one that its password derives.
 func (a *Access) limitLogin(token string) string {
-	if !a.loginsExpire() {
+	if a.LoginTTL == 0 {
 		return token
 	}
 	_, secret := parseToken(token)
@@ -70,19 +62,12 @@ func (c *Caller) acceptsSecret(t *kv.Token, secret string) bool {
 func (c *Caller) beganInTime(t *kv.Token, expiry time.Time) bool {
 	if expiry.IsZero() {
 		isLogin := t.Salt != ""
-		return !isLogin || c.acceptsPermanentLogin()
+		return !isLogin || c.Access.LoginTTL == 0
 	}
 	return c.began().Before(expiry)
 }
 
-// ErrLoginJustEnded means that the client may have logged in only a moment ago, just before the cluster reached
-// expiringLevel.
-var ErrLoginJustEnded error = &errs.Error{Err: ErrUnknownToken, Detail: "an upgrade has ended the login; log in again"}
-
-// justEnded is how long a member returns ErrLoginJustEnded, from when it first rejects a login without an expiry.
-const justEnded = 5 * time.Second
-
-// CheckLogin returns ErrUnknownToken or ErrLoginJustEnded if Authorize has succeeded only because of MayHaveExpired.
+// CheckLogin returns ErrUnknownToken if Authorize has succeeded only because of MayHaveExpired.
 func (c *Caller) CheckLogin() error {
 	if c.HasAllRights() || len(c.Authorization) == 0 {
 		return nil
@@ -92,45 +77,7 @@ func (c *Caller) CheckLogin() error {
 	if c.beganInTime(c.Token, expiry) {
 		return nil
 	}
-
-	p := &c.Access.permanentLogins
-	p.Lock()
-	defer p.Unlock()
-	if expiry.IsZero() && time.Since(p.firstRejected) < justEnded {
-		return ErrLoginJustEnded
-	}
 	return ErrUnknownToken
-}
-
-// permanentLogins records the calls that used a login without an expiry.
-type permanentLogins struct {
-	sync.Mutex
-	latest        time.Time // when the latest such call began before expiringLevel
-	firstRejected time.Time
-}
-
-// acceptsPermanentLogin reports whether the call may use a login without an expiry. Such logins end when the cluster
-// reaches expiringLevel. As with any other expiry, the calls that began earlier continue.
-func (c *Caller) acceptsPermanentLogin() bool {
-	a := c.Access
-	if a.LoginTTL == 0 {
-		return true
-	}
-	began := c.began()
-	replaying := a.Tokens.Replaying() // the level may be outdated
-	expire := a.loginsExpire()
-
-	p := &a.permanentLogins
-	p.Lock()
-	defer p.Unlock()
-	if !expire && !replaying && began.After(p.latest) {
-		p.latest = began
-	}
-	accepted := !expire || !began.After(p.latest)
-	if !accepted && p.firstRejected.IsZero() {
-		p.firstRejected = time.Now()
-	}
-	return accepted
 }
 
 // began returns Began, or the current time if Began is zero.

@@ -57,50 +57,11 @@ func TestLoginExpires(t *testing.T) {
 	})
 }
 
-// levelOne is a cluster that may have members of level 1.
-type levelOne struct{ stateTokens }
-
-func (levelOne) Level() int { return 1 }
-
-// Logins expire only once all members accept such tokens. Tokens without a password never depend on the setting.
+// Tokens without a password never depend on the setting.
 func TestLoginTTLSparesOtherTokens(t *testing.T) {
-	a, permanent := withApp(t)
-	a.LoginTTL = time.Minute
-	a.Tokens = levelOne{a.Tokens.(stateTokens)}
-	if token, err := login(t.Context(), a, "a:1", "app", "right"); token != permanent {
-		t.Errorf("at level 1, Login returned %q and %v, want %q", token, err, permanent)
-	}
-	mustAuthorize(t, a, withToken(permanent), NoRight)
-
-	a, _ = withSecret(createApp(kv.Rights{}))
+	a, _ := withSecret(createApp(kv.Rights{}))
 	a.LoginTTL = time.Minute
 	mustAuthorize(t, a, withToken(appToken), NoRight)
-}
-
-// When the level rises, a login without an expiry starts no more calls, but its open streams continue.
-func TestStreamOutlastsRiseOfLevel(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		a, permanent := withApp(t)
-		a.LoginTTL = time.Minute
-		tokens := a.Tokens.(stateTokens)
-		a.Tokens = levelOne{tokens}
-		stream := mustAuthorize(t, a, withToken(permanent), NoRight)
-		time.Sleep(time.Second)
-		a.Tokens = tokens
-
-		if _, err := authorize(a, withToken(permanent), NoRight); err != ErrUnknownToken {
-			t.Errorf("for a new call, Authorize returned %v, want %v", err, ErrUnknownToken)
-		}
-		if err := stream.StillAllowed(); err != nil {
-			t.Errorf("the stream has ended with %v", err)
-		}
-		mustAuthorize(t, a, stream.Credentials, NoRight) // etcd's API authorizes the messages of a stream
-
-		tokens.apply(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
-		if err := stream.StillAllowed(); err != ErrUnknownToken {
-			t.Errorf("after the user was deleted, StillAllowed returned %v, want %v", err, ErrUnknownToken)
-		}
-	})
 }
 
 // A certificate stays revoked when its name is used again, even if all of this happens within a second.

@@ -24,7 +24,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
 )
@@ -34,7 +33,6 @@ type stateTokens struct{ *kv.State }
 
 func (stateTokens) CatchUp(context.Context) error     { return nil }
 func (stateTokens) AwaitReplay(context.Context) error { return nil }
-func (stateTokens) Level() int                        { return membership.Level }
 func (stateTokens) Replaying() bool                   { return false }
 
 func (stateTokens) TokensVersion() replica.TokensVersion { return replica.TokensVersion{} }

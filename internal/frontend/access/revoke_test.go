@@ -27,7 +27,6 @@ type countingTokens struct {
 
 func (*countingTokens) CatchUp(context.Context) error     { return nil }
 func (*countingTokens) AwaitReplay(context.Context) error { return nil }
-func (*countingTokens) Level() int                        { return 1 }
 func (*countingTokens) Replaying() bool                   { return false }
 
 func (c *countingTokens) Token(name string) (kv.Token, bool) {

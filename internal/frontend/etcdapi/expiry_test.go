@@ -14,10 +14,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	"pontoon/internal/testing/poll"
 )
@@ -71,10 +69,10 @@ func (w rawWatch) wantRefusals(revision int, why error) {
 	}
 }
 
-// A login that has expired, or that an upgrade has ended, renews leases until the password changes, but does nothing else.
+// A login that has expired, or is older than the setting, renews leases until the password changes, but does nothing else.
 func TestExpiredLogin(t *testing.T) {
 	t.Parallel()
-	for name, ttlAtLogin := range map[string]time.Duration{"expired": time.Nanosecond, "ended by an upgrade": 0} {
+	for name, ttlAtLogin := range map[string]time.Duration{"expired": time.Nanosecond, "older than the setting": 0} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := serve(t)
@@ -136,31 +134,6 @@ func (n *testNode) wantJSONRefusal(t *testing.T, token string) {
 	if !strings.Contains(line, `"cancel_reason"`) || !strings.Contains(line, rpctypes.ErrGRPCInvalidAuthToken.Error()) {
 		t.Errorf("a JSON watch got %q and the error %v, want it to be canceled", line, err)
 	}
-}
-
-// etcd's Go client logs in before each stream. If an upgrade ends that login at once, the client is told to try again.
-// Only for a while, because a client with a fixed token would try forever.
-func TestWatchRetriesAfterUpgrade(t *testing.T) {
-	t.Parallel()
-	n := serve(t)
-	login, err := n.requireLogins(t).Authenticate(t.Context(), "root", "p")
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.server.access.LoginTTL = time.Minute
-	open := func() (*pb.WatchResponse, error) {
-		w := n.watchWithToken(t, login.Token, rpctypes.MetadataClientAPIVersionKey, "3.7")
-		_ = w.Send(parse[pb.WatchRequest](t, `create_request {key: "k"}`)) // Recv returns the stream's error
-		return w.Recv()
-	}
-	if _, err := open(); status.Code(err) != codes.Unavailable {
-		t.Errorf("the first stream ended with %v, want Unavailable", err)
-	}
-	poll.Until(t, "the watch to be canceled", func() bool {
-		time.Sleep(time.Second) // the retries end after some seconds
-		r, _ := open()
-		return r.GetCancelReason() == rpctypes.ErrGRPCInvalidAuthToken.Error()
-	})
 }
 
 // A client that cannot be identified also loses its watches instead of its stream, but does not learn the revision.

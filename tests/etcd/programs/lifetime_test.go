@@ -37,9 +37,8 @@ var lifeEvents = []event{
 	{"replace", (*life).replaceFollower},
 }
 
-// releases has the commits that can be upgraded in place. The clusters of the first one go through all events, and the
-// others only through the upgrade. The first one issues logins without an expiry, which its upgrade ends.
-var releases = []string{"1a7cc47e", "0bb94313", "18e0872c"}
+// previousRelease is the commit from which the clusters are upgraded.
+const previousRelease = "8d0f0811"
 
 // plan describes the life of a cluster.
 type plan struct {
@@ -69,18 +68,10 @@ func TestLifetime(t *testing.T) {
 
 	binary := pontoontest.Binary(t)
 	p := plan{first: binary, last: binary, login: shortLogin, events: events}
-	if events[0].name != "upgrade" {
-		liveAll(t, clusters, p, compareWithReferences)
-		return
+	if events[0].name == "upgrade" {
+		p.first = harness.BinaryOf(t, previousRelease)
 	}
-	for _, commit := range releases {
-		t.Run(commit, func(t *testing.T) {
-			p.first = harness.BinaryOf(t, commit)
-			liveAll(t, clusters, p, compareWithReferences)
-		})
-		p.events = events[:1]
-		p.login = time.Hour // 18e0872c stops Patroni when a login expires, even before the upgrade
-	}
+	liveAll(t, clusters, p, compareWithReferences)
 }
 
 func matches(t *testing.T, pattern, text string) bool {
