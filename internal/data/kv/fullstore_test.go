@@ -6,6 +6,7 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -131,7 +132,8 @@ func TestFullStoreMemory(t *testing.T) {
 			full = smallKeys(NewClosedState(), keys, map[bool]int64{true: fullStoreLease}[c.leased])
 		}
 		s := full.Clone() // as during a snapshot, the old tree stays in memory
-		applyUnchecked(s, append(c.before, put("x", ""), del("x"))...)
+		applyUnchecked(s, c.before...)
+		applyUnchecked(s, put("x", strings.Repeat("v", 3<<20)), del("x")) // builds the archive's index, which a clone lacks
 		if c.byToken {
 			app, _ := s.Token("app")
 			c.command.By = app.Principal
