@@ -165,8 +165,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 				r.confirmedTimeout = 0
 			}
 			if attempts%len(c.endpoints) == 0 {
-				if c.options.OnRetry != nil && time.Since(start) > time.Second {
-					c.options.OnRetry(cmp.Or(lastReply, e))
+				if time.Since(start) > time.Second {
+					c.reportRetry(cmp.Or(lastReply, e))
 				}
 				sleep(ctx, min(time.Until(deadline), pause/2+mathrand.N(pause/2)))
 				pause = min(2*pause, cmp.Or(r.maxPause, maxRetryDelay))
@@ -194,6 +194,12 @@ func (c *Client) send(ctx context.Context, r *request) error {
 			return fmt.Errorf("%s %s: %w", r.method, r.path, err)
 		}
 		r.uncertain = r.uncertain || e.Outcome == api.OutcomeUnknown
+	}
+}
+
+func (c *Client) reportRetry(err error) {
+	if c.options.OnRetry != nil {
+		c.options.OnRetry(err)
 	}
 }
 

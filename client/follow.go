@@ -1,0 +1,100 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"net/http"
+	"sync"
+
+	"pontoon/api"
+)
+
+// Follow returns all keys of a range in order, first immediately and then after each change. While the cluster is
+// unavailable, even at the start, it keeps trying. Changes that arrive during the loop body are returned together.
+//
+//	for config, err := range c.Follow(ctx, client.Range{Prefix: "config/"}) {
+//
+// Follow reads the range once, and again only if it has missed changes that are no longer available. Each list is a
+// copy that belongs to the caller; [Client.Watch] avoids this cost, and shows which keys have changed. Entries have no
+// Expires, because renewing a lease is not a change. A loop can be left at any time; no goroutine remains.
+func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, error] {
+	return func(yield func(api.List, error) bool) {
+		var reader sync.WaitGroup
+		defer reader.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+
+		local := mirror{changed: make(chan struct{}, 1)}
+		var failure error // set before the channel is closed
+		reader.Go(func() {
+			defer close(local.changed)
+			failure = c.updateMirror(ctx, keys, &local)
+		})
+
+		for range local.changed {
+			list, isNew := local.take()
+			if isNew && ctx.Err() == nil && !yield(list, nil) {
+				return
+			}
+		}
+		yield(api.List{}, failure)
+	}
+}
+
+// updateMirror keeps a mirror current until ctx ends or the cluster rejects a request, and returns that error.
+//
+// It starts with a list, because a member sends only a few long initial changes at a time. A fleet that starts would
+// wait for these, and would compete with exports and undos.
+func (c *Client) updateMirror(ctx context.Context, keys Range, m *mirror) error {
+	o := WatchOptions{Initial: true} // with From, the watch sends all keys only after a gap
+	list, err := readPages(keys, &ListOptions{}, func(query string, page *api.List) error {
+		return c.keepReadingPage(ctx, query, page)
+	})
+	switch {
+	case err == nil:
+		m.replace(list.Revision, list.Items)
+		o.From = list.Revision + 1
+	case !errors.Is(err, api.CodeRevisionCompacted): // a gap between two pages leaves the start to the watch
+		return err
+	}
+
+	for change, err := range c.Watch(ctx, keys, &o) {
+		if err != nil {
+			return err
+		}
+		if !change.Initial {
+			m.apply(change)
+			continue
+		}
+		items := make([]api.Entry, len(change.Events))
+		for i, e := range change.Events {
+			items[i] = e.Entry
+		}
+		m.replace(change.Revision, items)
+	}
+	return nil // a watch ends only with an error
+}
+
+// keepReadingPage requests a page of a list until that succeeds or fails permanently, or ctx ends. The pause grows with
+// each response that breaks off, because the member has to send the page again.
+func (c *Client) keepReadingPage(ctx context.Context, query string, page *api.List) error {
+	pause := minRetryDelay
+	for {
+		r := request{method: http.MethodGet, path: "/v1/kv", query: query, repeatable: true}
+		r.readResponse = func(h http.Header, body io.Reader) error {
+			r.final = true
+			return decode(page)(h, body)
+		}
+		err := c.send(ctx, &r)
+		if ctx.Err() != nil || !IsTemporary(err) {
+			return err
+		}
+		if r.final {
+			c.reportRetry(err)
+			sleep(ctx, pause)
+			pause = min(2*pause, maxListDelay)
+		}
+	}
+}
