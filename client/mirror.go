@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"pontoon/api"
 )
@@ -21,23 +20,39 @@ type mirror struct {
 	mu struct {
 		sync.Mutex
 		revision int64
-		isNew    bool        // there were changes since the last take, even if they cancel each other
-		items    []api.Entry // sorted by key
-		// pending has the events that would move other items: deletes of keys in items, and puts of other keys. So a
+		isNew    bool   // there were changes since the last take, even if they cancel each other
+		items    []item // sorted by key
+		// pending has the changes that would move other items: deletes of keys in items, and puts of other keys. So a
 		// key that comes and goes between two calls of take leaves nothing behind.
-		pending map[string]api.Event
+		pending map[string]item
 	}
 }
 
-// replace sets all entries, which must be sorted and now belong to the mirror.
-func (m *mirror) replace(revision int64, items []api.Entry) {
-	for i := range items {
-		items[i].Expires = time.Time{} // no event reports a renewal
+// item is the part of an entry that events keep current. It is small and has only one pointer, because each list reads
+// all items, and causes garbage collections that scan them.
+type item struct {
+	keyAndValue                                 string
+	keyBytes                                    int
+	createRevision, modRevision, version, lease int64
+}
+
+func newItem(e *api.Entry) item {
+	return item{e.Key + string(e.Value), len(e.Key), e.CreateRevision, e.ModRevision, e.Version, e.Lease}
+}
+
+func (it *item) key() string   { return it.keyAndValue[:it.keyBytes] }
+func (it *item) value() string { return it.keyAndValue[it.keyBytes:] }
+
+// replace sets all entries, which must be sorted.
+func (m *mirror) replace(revision int64, entries []api.Entry) {
+	items := make([]item, len(entries))
+	for i := range entries {
+		items[i] = newItem(&entries[i])
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.items = items
-	m.mu.pending = map[string]api.Event{}
+	m.mu.pending = map[string]item{}
 	m.advance(revision)
 }
 
@@ -46,16 +61,15 @@ func (m *mirror) apply(change api.Change) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range change.Events {
-		e.Entry.Expires = time.Time{}
 		i, listed := findKey(m.mu.items, e.Entry.Key)
 		isPut := e.Type == api.EventPut
 		if listed && isPut {
-			m.mu.items[i] = e.Entry
+			m.mu.items[i] = newItem(&e.Entry)
 		}
 		if listed == isPut {
 			delete(m.mu.pending, e.Entry.Key)
 		} else {
-			m.mu.pending[e.Entry.Key] = e
+			m.mu.pending[e.Entry.Key] = newItem(&e.Entry)
 		}
 	}
 	m.advance(change.Revision)
@@ -81,48 +95,56 @@ func (m *mirror) take() (api.List, bool) {
 	m.mu.isNew = false
 	if len(m.mu.pending) > 0 {
 		m.mu.items = merge(m.mu.items, m.mu.pending)
-		m.mu.pending = map[string]api.Event{}
+		m.mu.pending = map[string]item{}
 	}
-	items := cloneEntries(m.mu.items)
-	return api.List{Revision: m.mu.revision, Count: len(items), Items: items, Prefixes: []string{}}, true
+	entries := toEntries(m.mu.items)
+	return api.List{Revision: m.mu.revision, Count: len(entries), Items: entries, Prefixes: []string{}}, true
 }
 
-// merge returns a new slice with the items after the pending events of a mirror.
-func merge(items []api.Entry, events map[string]api.Event) []api.Entry {
-	merged := make([]api.Entry, 0, len(items)+len(events))
-	for _, key := range slices.Sorted(maps.Keys(events)) {
-		i, found := findKey(items, key)
+// merge applies the pending changes of a mirror to its items in one pass, and returns a new slice.
+func merge(items []item, pending map[string]item) []item {
+	merged := make([]item, 0, len(items)+len(pending))
+	for _, key := range slices.Sorted(maps.Keys(pending)) {
+		i, isDelete := findKey(items, key)
 		merged = append(merged, items[:i]...)
-		if found { // the event is a delete
+		if isDelete {
 			i++
 		} else {
-			merged = append(merged, events[key].Entry)
+			merged = append(merged, pending[key])
 		}
 		items = items[i:]
 	}
 	return append(merged, items...)
 }
 
-func findKey(items []api.Entry, key string) (int, bool) {
-	return slices.BinarySearchFunc(items, key, func(e api.Entry, key string) int { return strings.Compare(e.Key, key) })
+func findKey(items []item, key string) (int, bool) {
+	return slices.BinarySearchFunc(items, key, func(it item, key string) int { return strings.Compare(it.key(), key) })
 }
 
-// cloneEntries returns a deep copy. Values that share a block have no spare capacity, so an append affects no other.
-func cloneEntries(items []api.Entry) []api.Entry {
-	items = slices.Clone(items)
+// toEntries copies the items. Values that share a block have no spare capacity, so an append affects no other value.
+func toEntries(items []item) []api.Entry {
+	entries := make([]api.Entry, len(items))
 	block := []byte{}
 	for i := range items {
-		value := items[i].Value
+		it := &items[i]
+		e := &entries[i] // assigning a whole entry would be slower
+		e.Key = it.key()
+		e.CreateRevision = it.createRevision
+		e.ModRevision = it.modRevision
+		e.Version = it.version
+		e.Lease = it.lease
+
+		value := it.value()
 		if len(value) > valueBlockBytes/8 { // it could waste much of a block
-			items[i].Value = slices.Clone(value)
+			e.Value = []byte(value)
 			continue
 		}
 		if len(value) > len(block) {
 			block = make([]byte, valueBlockBytes)
 		}
 		n := copy(block, value)
-		items[i].Value = block[:n:n]
+		e.Value = block[:n:n]
 		block = block[n:]
 	}
-	return items
+	return entries
 }

@@ -88,49 +88,6 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 	}
 }
 
-// Follow returns all keys of a range, first immediately and then after each change. While the cluster is
-// unavailable, even at the start, it keeps trying. Changes that happen during the loop body are returned
-// together. It reads the entire range each time, so use [Client.Watch] for large ranges that change often.
-//
-//	for config, err := range c.Follow(ctx, client.Range{Prefix: "config/"}) {
-func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, error] {
-	return func(yield func(api.List, error) bool) {
-		list, err := c.keepListing(ctx, keys)
-		if !yield(list, err) || err != nil {
-			return
-		}
-
-		// The watch only signals changes. Its events cannot replace a list: they do not show renewals of leases, nor
-		// whether more changes of the loop body are on their way. With From, it sends all keys only after a gap.
-		for change, err := range c.Watch(ctx, keys, &WatchOptions{Initial: true, From: list.Revision + 1}) {
-			if err == nil && change.Revision <= list.Revision {
-				continue // the latest list already contains this change
-			}
-			if err == nil {
-				list, err = c.keepListing(ctx, keys)
-			}
-			if !yield(list, err) {
-				return
-			}
-		}
-	}
-}
-
-// keepListing calls List until it succeeds or fails permanently, or ctx ends.
-func (c *Client) keepListing(ctx context.Context, keys Range) (api.List, error) {
-	pause := maxRetryDelay
-	for {
-		list, err := c.List(ctx, keys, nil)
-		if ctx.Err() != nil || !IsTemporary(err) {
-			return list, err
-		}
-		if len(list.Items) > 0 { // the next attempt reads these pages again
-			sleep(ctx, pause)
-			pause = min(2*pause, maxListDelay)
-		}
-	}
-}
-
 // watch is the state of one call of Client.Watch.
 type watch struct {
 	o         *WatchOptions
