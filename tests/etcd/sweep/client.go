@@ -42,10 +42,6 @@ func goClient(b *bench, scale int) {
 	b.write("Go client: N puts", requests, nil, concurrently(
 		func(s *store, key string) { must(s.Put(s.ctx, key, value(valueSize))) },
 		func(s *store, key string) { must(ours[s].Put(s.ctx, key, []byte(value(valueSize)), nil)) }))
-
-	b.write("Go client: follow N keys through 10 changes (etcd: range, then watch into a map)", n, nil, asCommand(either(
-		func(s *store) { s.followInMap(all.Prefix, n) },
-		func(s *store) { s.follow(ours[s], all, n) })))
 }
 
 // replay reads a watch from the first revision until it has n events, and returns their number.
@@ -57,39 +53,4 @@ func replay(ctx context.Context, c *client.Client, keys client.Range, n int) (ev
 		}
 	}
 	return events
-}
-
-const followedChanges = 10
-
-// follow reads n keys, and then changes one key at a time and waits for the new list.
-func (s *store) follow(c *client.Client, keys client.Range, n int) {
-	changes := 0
-	for list, err := range c.Follow(s.ctx, keys) {
-		expect("keys", len(must(list, err).Items), n)
-		if changes == followedChanges {
-			return
-		}
-		must(c.Put(s.ctx, key(keys.Prefix, changes), []byte(value(valueSize)), nil))
-		changes++
-	}
-}
-
-// followInMap is what a program with etcd's client does instead of follow.
-func (s *store) followInMap(prefix string, n int) {
-	ctx, cancel := context.WithCancel(s.ctx)
-	defer cancel()
-	list := s.list(prefix)
-	values := make(map[string][]byte, n)
-	for _, e := range list.Kvs {
-		values[string(e.Key)] = e.Value
-	}
-
-	watch := s.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(list.Header.Revision+1))
-	for i := range followedChanges {
-		must(s.Put(ctx, key(prefix, i), value(valueSize)))
-		events := (<-watch).Events
-		expect("events", len(events), 1)
-		values[string(events[0].Kv.Key)] = events[0].Kv.Value
-		expect("keys", len(values), n)
-	}
 }
