@@ -13,8 +13,8 @@
 // The options of a method can be nil. For requests without a method of their own, use [Client.Do]:
 // docs/api.md lists all requests, and package pontoon/api has the JSON types.
 //
-// Importing this package upgrades etcd's client and gRPC in your go.mod to the server's versions. To keep
-// yours, see "Keep an older etcd client" in docs/clients.md.
+// Importing this package upgrades each module that you share with the server, such as etcd's client and gRPC.
+// To keep yours, see "Keep an older etcd client" in docs/clients.md.
 //
 // # Errors
 //

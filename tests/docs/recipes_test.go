@@ -72,6 +72,18 @@ func TestWatchLoopSurvivesBinaryValues(t *testing.T) {
 	}
 }
 
+// The fenced write for JavaScript succeeds while the lock is held.
+func TestFencedWriteInJavaScript(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "node")
+	member := harness.StartCluster(t, 1).Procs[1]
+	dir := t.TempDir()
+	harness.WriteFile(t, dir, "pontoon.mjs", harness.ReadFile(t, "../../examples/pontoon.mjs"))
+	harness.WriteFile(t, dir, "job.mjs", "import {lock, txn} from './pontoon.mjs'\n"+clientSnippet(t, "mjs"))
+	harness.Run(t, harness.Command(dir, []string{"PONTOON_ENDPOINTS=" + member.URL}, "node", "job.mjs")).WantExit(0)
+	member.Get("job/state", "done")
+}
+
 // The shell job queue runs a job exactly once even if the job reuses a locked job's key.
 func TestQueueRecipe(t *testing.T) {
 	t.Parallel()
