@@ -5,7 +5,7 @@ type Applied struct {
 	// Revision is the revision at which the keys matched the source. In a dry run, it is the revision that the source
 	// was compared with.
 	Revision int64 `json:"revision"`
-	// Guard identifies Revision and Changes, without revealing anything about the values. Only a dry run has it.
+	// Guard identifies Changes and the export, without revealing anything about the values. Only a dry run has it.
 	Guard string `json:"guard,omitempty"`
 	// Changes has all keys that differed, in ascending order. It includes values only in a dry run.
 	Changes []KeyChange `json:"changes"`

@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,8 +20,8 @@ type ApplyOptions struct {
 	// IfRevision, unless it is zero, makes the call fail with [api.CodePreconditionFailed] if a key under the prefix
 	// that has no lease was created, changed or deleted after this revision.
 	IfRevision int64
-	// Guard, from the result of a dry run, is an alternative to IfRevision. The call then also fails unless it makes the
-	// same changes as that dry run. It succeeds if nothing differs.
+	// Guard, from the result of a dry run, is an alternative to IfRevision. The call then fails unless it makes the same
+	// changes as that dry run, or nothing differs because those have been made. Writes to other keys do not matter.
 	Guard string
 	// DryRun only returns the changes, with their values. It needs only the right to read the prefix.
 	DryRun bool
@@ -67,6 +68,9 @@ func (c *Client) Apply(ctx context.Context, prefix string, export io.Reader, o *
 		return done, err
 	}
 	err = c.send(ctx, &r)
+	if err == nil && o.DryRun && done.Guard == "" { // the next call would take an empty guard for none
+		err = errors.New("the member has returned no guard; upgrade the members first")
+	}
 	return done, err
 }
 

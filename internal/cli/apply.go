@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -51,7 +50,7 @@ values, and asks before it changes anything. To review the values, use pontoon d
 // setCondition sets the option that corresponds to the value of --if-revision.
 func setCondition(o *client.ApplyOptions, value string) error {
 	value = strings.TrimSpace(value) // it may come from a file with CRLF
-	if _, isGuard := undo.ParseReview(value); isGuard {
+	if _, isGuard := undo.ParseGuard(value); isGuard {
 		o.Guard = value
 		return nil
 	}
@@ -110,9 +109,8 @@ func (m *match) confirmAndApply() error {
 	if _, err := saved.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	m.options.IfRevision = 0 // the preview has checked the revisions up to its own
-	if err := setCondition(&m.options, guardOf(plan)); err != nil {
-		return err
+	if m.options.IfRevision == 0 { // a plain revision already allows no other changes
+		m.options.Guard = plan.Guard
 	}
 	done, err := m.Apply(m.Context(), m.prefix, saved, &m.options)
 	if err != nil {
@@ -120,9 +118,6 @@ func (m *match) confirmAndApply() error {
 	}
 	return m.report(done, m.describeApplied(done))
 }
-
-// guardOf returns the value of --if-revision for a dry run. During an upgrade, a member may return only the revision.
-func guardOf(plan api.Applied) string { return cmp.Or(plan.Guard, fmt.Sprint(plan.Revision)) }
 
 func hasLease(change api.KeyChange) bool { return change.Before != nil && change.Before.Lease != 0 }
 

@@ -40,10 +40,6 @@ func (m *match) diff() error {
 		return err
 	}
 
-	if plan.Guard == "" {
-		m.warn("this member has not been upgraded, so --if-revision cannot detect a change of the source")
-	}
-
 	var b strings.Builder
 	if m.options.KeysOnly {
 		b.WriteString(listChanges(plan.Changes))
@@ -60,7 +56,7 @@ func (m *match) diff() error {
 	if len(plan.Changes) > 0 {
 		summary = countKeys(len(plan.Changes)) + " would change."
 	}
-	fmt.Fprintf(&b, "%s To apply only what you see here, use --if-revision %s\n", summary, guardOf(plan))
+	fmt.Fprintf(&b, "%s To apply only what you see here, use --if-revision %s\n", summary, plan.Guard)
 	if err := m.print(plan, b.String()); err != nil || len(plan.Changes) == 0 {
 		return err
 	}

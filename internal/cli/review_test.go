@@ -61,6 +61,66 @@ func TestGuardCoversTheReview(t *testing.T) {
 	u.runWith(strings.NewReader("y\n"), "apply"+directory(t, files)+guard, "Changed 1 key")
 }
 
+// If nothing differs, the job may still have the wrong files, prefix or options.
+func TestGuardNeedsTheReviewedChanges(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put p/host db1", "put p/old 1", "put staging/host db2")
+	source := directory(t, map[string]string{"host": "db2"})
+	guard := u.review(source + " --delete")
+	u.exits(4, "apply --yes --delete"+directory(t, map[string]string{"host": "db1", "old": "1"})+guard)
+	u.exits(4, "apply --yes --delete"+strings.Replace(source, "--prefix p/", "--prefix staging/", 1)+guard)
+	u.succeed("put p/host db2")
+	u.exits(4, "apply --yes"+source+guard)
+	u.succeed("del p/old")
+	u.exits(0, "apply --yes --delete"+source+guard)
+}
+
+func TestGuardsForDifferentKeys(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put p/a 1", "put p/b 1")
+	left := directory(t, map[string]string{"a": "2", "b": "1"}) + " --delete"
+	right := directory(t, map[string]string{"a": "1", "new": "1"}) + " --delete"
+	merged := directory(t, map[string]string{"a": "2", "new": "1"}) + " --delete"
+	first := u.review(left)
+	second := u.review(right)
+
+	u.exits(4, "apply --yes"+merged+second)
+	u.succeed("put elsewhere 1", "history --erase --yes")
+	u.exits(0, "apply --yes"+left+first)
+	u.succeed("history --erase --yes")
+	u.exits(0, "apply --yes"+left+first)
+	u.exits(4, "apply --yes"+left+second)
+	u.exits(4, "apply --yes"+right+second)
+	u.run("apply --yes"+merged+second, "Changed 2 keys")
+	u.succeed("put p/lock me --ttl 1h")
+	u.run("apply --yes"+merged+second, "already match.*<nil>")
+}
+
+// After a rollback, a created key is missing again, as at the review.
+func TestGuardDoesNotRecreateAKey(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	source := directory(t, map[string]string{"new": "1"})
+	job := "apply --yes" + source + u.review(source)
+	u.succeed("put p/new override --ttl 1h", "del p/new", job, "del p/new")
+	if got := u.exits(4, job); !strings.Contains(got, `"p/new" was changed at revision`) {
+		t.Errorf("the error does not name the key:\n%s", got)
+	}
+}
+
+func TestMemberWithoutGuards(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"revision":3,"changes":[{"after":{"key":"p/a"}}]}`)
+	}))
+	defer server.Close()
+	source := directory(t, map[string]string{"a": "1"})
+	user{t, server.URL}.run("diff"+source, "upgrade the members")
+	user{t, server.URL}.runWith(strings.NewReader("y\n"), "apply"+source, "upgrade the members")
+}
+
 // A guard is no test for a guessed value, even with an identical cluster.
 func TestGuardDependsOnTheCluster(t *testing.T) {
 	t.Parallel()

@@ -10,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 )
@@ -26,9 +27,9 @@ type Match struct {
 	ShowHidden  bool  // errors may name keys from the hidden history; see history.History.Hidden
 	DryRun      bool  // keys with a lease are listed as changes, instead of being refused
 
-	// Review, unless it is zero, is an alternative to IfRevision. Plan then fails unless it finds the reviewed changes or
-	// none. InstanceIDs are the keys that it is checked with.
-	Review      Review
+	// Guard, unless it is zero, is an alternative to IfRevision. Plan then fails unless it finds the reviewed changes, or
+	// none because those have been made. InstanceIDs are the keys that it is checked with.
+	Guard       Guard
 	InstanceIDs []uint64
 
 	MaxKeyBytes   int   // of a key that is written
@@ -49,6 +50,8 @@ type Match struct {
 type Difference struct {
 	Changes    []Change      // in ascending order of keys
 	Assumption kv.Assumption // under which the changes lead to a match
+
+	isReviewed bool // the changes may only replace the versions in Before
 }
 
 // Change is the change of one key.
@@ -111,12 +114,14 @@ func (m *Match) skips(v *Version) bool { return m.SkipFolders && IsFolder(v.Key,
 // Plan compares the source with base, which must be the current revision of its state.
 func (m *Match) Plan(base *kv.View) (*Difference, error) {
 	span := record.Prefix(m.Prefix)
-	if err := m.checkRevision(base.State(), m.IfRevision); err != nil {
+	if err := m.checkRevision(base.State()); err != nil {
 		return nil, err
 	}
 
-	strict := m.IfRevision != 0 || m.Review.Revision != 0
-	d := &Difference{Assumption: kv.Assumption{Span: span, Since: base.Revision(), Complete: m.Delete, Strict: strict}}
+	d := &Difference{
+		Assumption: kv.Assumption{Span: span, Since: base.Revision(), Complete: m.Delete, Strict: m.IfRevision != 0},
+		isReviewed: m.Guard.Revision != 0,
+	}
 	planner := Planner{Overwrite: true, Delete: m.Delete, Leases: true, CountsOnly: true}
 	var size txnSize
 	err := m.source(base)(func(v *Version) error {
@@ -140,35 +145,25 @@ func (m *Match) Plan(base *kv.View) (*Difference, error) {
 		}
 		return nil
 	})
-	if err != nil || len(d.Changes) == 0 {
-		return d, err
+	if err == nil && d.isReviewed {
+		err = m.checkGuard(base.State().History(), d.Changes)
 	}
-	return d, m.checkChanges(base.State(), d.Changes)
+	if err != nil {
+		return nil, err
+	}
+	return d, m.checkLeases(d)
 }
 
 const reviewAgainHint = "review the differences again with pontoon diff, and use its last word"
 
-// checkChanges returns an error if the changes are not the reviewed ones, or cannot be made.
-func (m *Match) checkChanges(s *kv.State, changes []Change) error {
-	isReviewed := m.Review.Revision != 0
-	if err := m.checkRevision(s, m.Review.Revision); err != nil {
-		return err
-	}
-	if isReviewed && !m.Review.covers(changes, m.InstanceIDs) {
-		return &errs.Error{
-			Err: errs.Precondition,
-			Detail: "these are not the changes that were reviewed: the source, the options, a key with a TTL, " +
-				"or the cluster's members have changed",
-			Hint: reviewAgainHint,
-		}
-	}
-
-	i := slices.IndexFunc(changes, func(c Change) bool { return c.Before.Lease != 0 })
+// checkLeases returns an error if a change would replace a key with a lease.
+func (m *Match) checkLeases(d *Difference) error {
+	i := slices.IndexFunc(d.Changes, func(c Change) bool { return c.Before.Lease != 0 })
 	if i < 0 || m.DryRun {
 		return nil
 	}
-	failure := LeasedKeyError(changes[i].Before.Key)
-	if isReviewed {
+	failure := LeasedKeyError(d.Changes[i].Before.Key)
+	if d.isReviewed {
 		failure.Err = errs.Precondition
 	}
 	return failure
@@ -205,9 +200,10 @@ func (m *Match) source(base *kv.View) Source {
 	return source
 }
 
-// checkRevision returns errs.Precondition unless since is zero, or the history shows that no key without a lease has
-// changed after that revision.
-func (m *Match) checkRevision(s *kv.State, since int64) error {
+// checkRevision returns errs.Precondition unless IfRevision is zero, or the history shows that no key without a lease
+// has changed after that revision.
+func (m *Match) checkRevision(s *kv.State) error {
+	since := m.IfRevision
 	if since == 0 {
 		return nil
 	}
@@ -221,12 +217,18 @@ func (m *Match) checkRevision(s *kv.State, since int64) error {
 	case key == "":
 		failure.Detail = fmt.Sprintf("cannot tell what has changed since revision %d, because the history only reaches "+
 			"back to revision %d", since, s.History().Compacted())
-	case !m.ShowHidden && revision <= s.History().Hidden():
-		failure.Detail = fmt.Sprintf("a key under %s was changed after revision %d", errs.Quote(m.Prefix), since)
 	default:
-		failure.Detail = fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, since)
+		failure.Detail = m.describeChange(s.History(), key, revision, since)
 	}
 	return failure
+}
+
+// describeChange says that a key was changed at a revision after since. It names neither if they are hidden.
+func (m *Match) describeChange(h history.History, key string, revision, since int64) string {
+	if !m.ShowHidden && revision <= h.Hidden() {
+		return fmt.Sprintf("a key under %s was changed after revision %d", errs.Quote(m.Prefix), since)
+	}
+	return fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, since)
 }
 
 // RestoreHint ends the hint for a change that is too large. A client removes it if restore cannot read its source.
@@ -265,8 +267,11 @@ func (m *Match) count(size *txnSize, v *Version) error {
 // never lists it together with another deploy, and its undo can tell it from an ordinary delete.
 func (d *Difference) Command() kv.Command {
 	txn := &kv.Txn{Then: make([]kv.TxnOp, len(d.Changes)), CountsOnly: true}
-	for i := range d.Changes {
-		txn.Then[i] = d.Changes[i].After.op()
+	for i, c := range d.Changes {
+		txn.Then[i] = c.After.op()
+		if d.isReviewed && !d.Assumption.Strict { // such an assumption lets the changes replace newer versions
+			txn.If = append(txn.If, kv.Compare{Key: c.After.Key, Target: kv.TargetModRevision, Op: kv.Equal, Number: c.Before.ModRevision})
+		}
 	}
 	return kv.Command{Op: kv.OpPlannedTxn, Txn: txn, Assumption: &d.Assumption, Series: rand.Uint64()}
 }

@@ -6,14 +6,18 @@ import (
 	"pontoon/internal/data/record"
 )
 
-func TestReview(t *testing.T) {
+func TestGuard(t *testing.T) {
 	write := func(key, value string, replaces int64) Change {
 		return Change{Before: record.Entry{ModRevision: replaces}, After: &Version{Key: key, Value: []byte(value), Exists: true}}
 	}
 	reviewed := []Change{write("p/a", "", 2), write("p/b", "secret", 0)}
-	review, ok := ParseReview(NewReview(7, reviewed, []uint64{11, 13}).String())
-	if !ok || review.Revision != 7 || !review.covers(reviewed, []uint64{5, 11}) {
-		t.Fatalf("the review %v does not cover its own changes after a membership change", review)
+	guard, ok := ParseGuard((&Match{InstanceIDs: []uint64{11, 13}}).NewGuard(7, reviewed).String())
+	if !ok || guard.Revision != 7 || !covers(guard, reviewed, []uint64{5, 11}) {
+		t.Fatalf("the guard %v does not cover its own changes after a membership change", guard)
+	}
+
+	if printed, _ := ParseGuard("7-99ed98fd29e5e51728e76513"); !covers(printed, reviewed, []uint64{11}) {
+		t.Error("a guard with a single tag, as earlier releases have printed it, does not cover its changes")
 	}
 
 	for name, changes := range map[string][]Change{
@@ -23,21 +27,26 @@ func TestReview(t *testing.T) {
 		"another version":  {write("p/a", "", 3), reviewed[1]},
 		"a delete instead": {{Before: reviewed[0].Before, After: &Version{Key: "p/a"}}, reviewed[1]},
 	} {
-		if review.covers(changes, []uint64{11}) {
-			t.Errorf("the review covers %s", name)
+		if covers(guard, changes, []uint64{11}) {
+			t.Errorf("the guard covers %s", name)
 		}
 	}
-	if review.covers(reviewed, []uint64{17}) {
+	if covers(guard, reviewed, []uint64{17}) {
 		t.Error("another cluster can confirm a guess of the values")
 	}
-	review.Revision++
-	if review.covers(reviewed, []uint64{11}) {
-		t.Error("the review is valid with another revision")
+	guard.Revision++
+	if covers(guard, reviewed, []uint64{11}) {
+		t.Error("the guard is valid with another revision")
 	}
 
 	for _, text := range []string{"", "7", "7-", "7-00", "0-000000000000000000000000", "x-000000000000000000000000"} {
-		if _, ok := ParseReview(text); ok {
-			t.Errorf("ParseReview accepts %q", text)
+		if _, ok := ParseGuard(text); ok {
+			t.Errorf("ParseGuard accepts %q", text)
 		}
 	}
+}
+
+func covers(g Guard, changes []Change, instanceIDs []uint64) bool {
+	m := Match{Guard: g, InstanceIDs: instanceIDs}
+	return m.isTagOf(g.changes[:], digestChanges(changes))
 }

@@ -18,8 +18,8 @@ import (
 )
 
 // applyCall is a request for /v1/apply, which makes the keys under a prefix match the export in its body. It plans at
-// the current revision, and proposes the changes with a kv.Assumption. If another client has interfered, it
-// plans again.
+// the current revision, and proposes the changes with a kv.Assumption. If another client has interfered, it plans
+// again.
 type applyCall struct {
 	undo.Match
 	c       *Call
@@ -56,7 +56,7 @@ func (c *Call) serveApply() error {
 		IfRevision:    c.opt.ifRevision,
 		ShowHidden:    c.req.SeesHidden(),
 		DryRun:        c.opt.isOn(optDryRun),
-		Review:        c.opt.guard,
+		Guard:         c.opt.guard,
 		InstanceIDs:   c.api.backend.InstanceIDs(),
 		MaxKeyBytes:   c.api.limits.MaxKeyBytes,
 		MaxValueBytes: c.api.limits.MaxValueBytes,
@@ -140,6 +140,7 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 		case res.Refused == kv.RefusedCondition:
 		case err != nil:
 			return 0, nil, err
+		case !res.Txn.Succeeded: // a reviewed key has changed, which the next plan reports
 		case res.Txn.Put+res.Txn.Deleted == 0: // others have deleted the keys, so the revision is not from this request
 			return res.Revision, nil, nil
 		default:
@@ -168,7 +169,7 @@ func (a *applyCall) respond(revision int64, changes []undo.Change) {
 	p := a.c.startPieces(headerJSON)
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,`, revision)
 	if a.DryRun {
-		p.buf = fmt.Appendf(p.buf, `"guard":"%s",`, undo.NewReview(revision, changes, a.c.api.backend.InstanceIDs()))
+		p.buf = fmt.Appendf(p.buf, `"guard":"%s",`, a.NewGuard(revision, changes))
 	}
 	p.buf = append(p.buf, `"changes":[`...)
 	p.elements(len(changes), func(i int) {

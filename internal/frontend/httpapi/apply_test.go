@@ -2,7 +2,9 @@ package httpapi
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
@@ -110,6 +112,35 @@ func TestApplyWithOtherClients(t *testing.T) {
 				steps[1] = httpStep{call: "POST /v1/apply?dry_run&prefix=p/" + query, body: steps[0].body, status: 200, text: `~"changes":[]`}
 			}
 			runSteps(t, serveTest(t, newTestAPIOver(b, b.fake, testLimits())), b.referenceBackend, steps)
+		})
+	}
+}
+
+// Other clients write between each plan and its transaction, and reach a reviewed key only after the strict attempts.
+func TestGuardWithOtherClients(t *testing.T) {
+	for late, status := range map[string]int{"p/busy": 200, "p/changed": 412, "p/new": 412} {
+		t.Run(late, func(t *testing.T) {
+			t.Parallel()
+			b := &interferingBackend{referenceBackend: newReference(t), other: func(n int) kv.Command {
+				if n <= strictApplyAttempts {
+					return put("p/busy", "")
+				}
+				return put(late, "unseen")
+			}}
+			b.do(put("p/changed", "1"))
+			h := newTestAPIOver(b, b.fake, testLimits())
+			source := backupOf("p/changed=2", "p/new=2")
+
+			preview := httptest.NewRecorder()
+			h.ServeHTTP(preview, httptest.NewRequest("POST", "http://localhost/v1/apply?prefix=p/&dry_run", strings.NewReader(source)))
+			var plan api.Applied
+			if err := json.Unmarshal(preview.Body.Bytes(), &plan); err != nil || plan.Guard == "" {
+				t.Fatalf("the dry run has no guard: %v: %s", err, preview.Body)
+			}
+			runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
+				{call: "POST /v1/apply?prefix=p/&guard=" + plan.Guard, body: source, status: status},
+				{call: "GET /" + late, status: 200, text: "unseen"},
+			})
 		})
 	}
 }

@@ -107,7 +107,7 @@ type callOptions struct {
 	at                time.Time     // until resolveTime has set the revision
 	base              int64
 	ifRevision        int64
-	guard             undo.Review
+	guard             undo.Guard
 	series            int64
 	change            undo.Range
 
@@ -379,7 +379,7 @@ var queryOptions = map[string]queryOption{
 	"if_revision":  revisionOption(optIfRevision, 1, func(c *Call) *int64 { return &c.opt.ifRevision }),
 	"skip_folders": flagOption(optSkipFolders),
 	"guard": {optGuard, "the guard in the response to a dry run", func(c *Call, v string) (ok bool) {
-		c.opt.guard, ok = undo.ParseReview(v)
+		c.opt.guard, ok = undo.ParseGuard(v)
 		return ok
 	}},
 	"series": {optSeries, "the series in a plan", func(c *Call, v string) bool {
