@@ -26,7 +26,7 @@ const (
 type consulPair struct {
 	Key                  string
 	Value                json.RawMessage // null for an empty value
-	Flags                float64         // tools such as jq round large numbers
+	Flags                *float64        // required, to recognize Consul; tools such as jq round large numbers
 	Session              string
 	Namespace, Partition string
 }
@@ -41,10 +41,11 @@ func fromConsul(text io.Reader) Source {
 				return err
 			}
 			e := api.Entry{Key: pair.Key}
-			if pair.Key == "" || json.Unmarshal(pair.Value, &e.Value) != nil {
-				return in.invalid(fmt.Errorf("the entry %s needs a key, and a value in base64", errs.Quote(pair.Key)))
+			if pair.Key == "" || pair.Flags == nil || json.Unmarshal(pair.Value, &e.Value) != nil {
+				return in.invalid(fmt.Errorf("the entry %s needs a key, flags, and a value in base64; "+
+					"for other data, use a directory with one file for each key", errs.Quote(pair.Key)))
 			}
-			if pair.Session != "" || pair.Flags == consulLockFlags || pair.Flags == consulSemaphoreFlags {
+			if pair.Session != "" || *pair.Flags == consulLockFlags || *pair.Flags == consulSemaphoreFlags {
 				note(leased, e.Key)
 				return nil
 			}
@@ -52,7 +53,7 @@ func fromConsul(text io.Reader) Source {
 			if undo.IsFolder(e.Key, e.Value) {
 				note(consulFolder, e.Key)
 			}
-			if pair.Flags != 0 {
+			if *pair.Flags != 0 {
 				note(consulFlags, e.Key)
 			}
 			if !isDefault(pair.Namespace) || !isDefault(pair.Partition) {

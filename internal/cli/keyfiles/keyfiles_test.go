@@ -41,7 +41,7 @@ func TestFormats(t *testing.T) {
 		consul: "^p/a=1$",
 		etcd:   "^p/a=1 p/b=$",
 		export + `{"end":true,"items":2,"revision":3}`:                                              "^p/a=1$",
-		`[{"Key":"p/a","Value":null,"LockIndex":0},{"Key":"p/b","Value":"MQ==","Session":"9"}]`:     "^p/a=$",
+		`[{"Key":"p/a","Flags":0,"Value":null},{"Key":"p/b","Flags":0,"Value":"","Session":"9"}]`:   "^p/a=$",
 		`{"header":{"revision":"3"},"kvs":[{"key":"cC9h","value":"MQ==","lease":"0"}],"count":"1"}`: "^p/a=1$",
 
 		"":                     "is empty",
@@ -49,19 +49,22 @@ func TestFormats(t *testing.T) {
 		`{"port": 80}`:         "not an export",
 		"[]":                   "no key",
 		`["p/a"]`:              "not the output of consul",
-		`[{"key":"p/a"}]`:      "needs a key, and a value",
+		`[{"key":"p/a"}]`:      "needs a key, flags, and a value",
 		export:                 "without its `end` line",
 		consul[:len(consul)-2]: "incomplete",
 		consul + consul:        "more data",
 		etcd[:len(etcd)-2]:     "incomplete",
 		etcd + etcd:            "more data",
 
-		`[{"key":"p/","value":""}]`:                                "no key",
-		`[{"key":"a","value":""}]`:                                 "pontoon restore",
+		`[{"key":"p/","flags":0,"value":""}]`:                      "no key",
+		`[{"key":"a","flags":0,"value":""}]`:                       "pontoon restore",
+		`[{"key":"p/a","value":"8080"}]`:                           "needs a key, flags,",
+		`[{"key":"cC9h","version":1,"value":"MQ=="}]`:              "needs a key, flags,",
+		`[{"key":"p/a","flags":0}]`:                                "and a value",
 		`{"kvs":[{"key":"cC9h","value":"MQ=="}],"count":"2"}`:      "--limit",
-		`[{"key":"q/a","value":""}]`:                               `only keys such as "q/a"`,
+		`[{"key":"q/a","flags":0,"value":""}]`:                     `only keys such as "q/a"`,
 		`{"key":"p/a","value_b64":"secret!"}` + "\n":               "expected base64 .* line breaks$",
-		`[{"key":"p/a","value":"on!"}]`:                            "base64",
+		`[{"key":"p/a","flags":0,"value":"on!"}]`:                  "base64",
 		"[{\"key\":\"p/\xff\",\"value\":\"\"}]":                    "UTF-8",
 		`{"header":{},"kvs":[{"key":"cC9h"}],"count":1}`:           "--keys-only",
 		`{"kvs":[{"key":"cC9h","value":"MQ=="}],"more":true}`:      "--limit",
@@ -104,7 +107,7 @@ func TestLossesOfConsul(t *testing.T) {
 // The values of Consul and etcd are in base64, so a shell cannot have changed them.
 func TestUTF16(t *testing.T) {
 	for text, want := range map[string]string{
-		`[{"key":"p/a","value":"MQ=="}]`:                                           "p/a=1",
+		`[{"key":"p/a","flags":0,"value":"MQ=="}]`:                                 "p/a=1",
 		`{"kvs":[{"key":"cC9h","value":"MQ=="}]}`:                                  "p/a=1",
 		`{"key":"p/a","value":"1"}` + "\n" + `{"end":true,"items":1,"revision":3}`: "is in UTF-16",
 	} {
