@@ -19,7 +19,7 @@ func sortedKeys(t *testing.T, keys []string) (sorted []string, err error) {
 		if strings.HasSuffix(key, "0") {
 			return nil
 		}
-		return bytes.Repeat([]byte(key), batchBytes/100)
+		return bytes.Repeat([]byte(key), 1000)
 	}
 	s := Source{each: func(visit visitor, _ noter) (int64, error) {
 		var reused []byte
