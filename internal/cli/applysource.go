@@ -43,6 +43,7 @@ func (f *folderFlag) get() (string, error) {
 type matchFlags struct {
 	prefix  *folderFlag
 	from    string
+	noGit   bool
 	options client.ApplyOptions
 	backup  sourceFlags
 }
@@ -51,6 +52,7 @@ func addMatchFlags(c *cobra.Command) *matchFlags {
 	f := &matchFlags{prefix: addFolderFlag(c, "the keys that start with `P`, which must end in a slash")}
 	c.Flags().StringVar(&f.from, "from-prefix", "", "in a file, take the keys that start with `OLD`, and replace OLD with P")
 	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
+	c.Flags().BoolVar(&f.noGit, "no-git", false, "read all files of a Git checkout as they are, including ignored ones")
 	c.Flags().StringVar(&f.backup.identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
 	c.Flags().BoolVar(&f.options.AllowAnonymous, "allow-anonymous", false,
 		"accept an export from a cluster that required authentication, even if this one does not")
@@ -58,10 +60,10 @@ func addMatchFlags(c *cobra.Command) *matchFlags {
 }
 
 const sourceHelp = `SOURCE is a directory, a file or a pipe; - is standard input. In a directory, each file is the value of the
-key that consists of P and the file's path. Files that Git ignores are left out, unless SOURCE itself is ignored.
-Symbolic links inside SOURCE are refused. A file is an export or a backup of Pontoon, or the output of consul kv
-export, Consul's ?recurse or etcdctl get -w json. In a file, P or --from-prefix selects the keys, and locks and keys
-with a lease are left out.`
+key that consists of P and the file's path. In a Git checkout, these are the files that Git would commit, unless
+SOURCE itself is ignored. Symbolic links inside SOURCE are refused. A file is an export or a backup of Pontoon, or
+the output of consul kv export, Consul's ?recurse or etcdctl get -w json. In a file, P or --from-prefix selects the
+keys, and locks and keys with a lease are left out.`
 
 // match is a source that is compared with the keys under a prefix.
 type match struct {
@@ -85,7 +87,7 @@ func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
 	}
 
 	m := &match{call: c, prefix: prefix, options: f.options}
-	file, err := m.open(c.args[0], &f.backup)
+	file, err := m.open(c.args[0], &f.backup, f.noGit)
 	switch {
 	case err != nil:
 		return err
@@ -108,7 +110,7 @@ func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
 }
 
 // open returns the content of a file. For a directory, it sets m.source instead.
-func (m *match) open(name string, from *sourceFlags) (io.ReadCloser, error) {
+func (m *match) open(name string, from *sourceFlags, noGit bool) (io.ReadCloser, error) {
 	switch {
 	case name == "": // as in a script with an unset variable; it must not mean the working directory
 		return nil, &exitError{2, "SOURCE must not be empty"}
@@ -116,7 +118,7 @@ func (m *match) open(name string, from *sourceFlags) (io.ReadCloser, error) {
 		return nil, &exitError{2, "this file has only the keys of one undo; finish the undo with pontoon restore"}
 	case name != "-" && !backup.InBucket(name):
 		if info, err := os.Stat(name); err == nil && info.IsDir() {
-			target := keyfiles.Target{Prefix: m.prefix, Delete: m.options.Delete, List: m.storedKeys}
+			target := keyfiles.Target{Prefix: m.prefix, Delete: m.options.Delete, NoGit: noGit, List: m.storedKeys}
 			m.source = keyfiles.FromDirectory(m.Context(), name, target)
 			return nil, nil
 		}

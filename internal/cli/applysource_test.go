@@ -27,6 +27,7 @@ func TestApplyInWorkTree(t *testing.T) {
 	u.run("diff"+source, `"p/d/y.key" exists`)
 	u.run("apply"+source+" --yes", `"p/d/y.key" exists`)
 	u.run("get p/d/y.key", "^generated")
+	u.run("diff"+source+" --no-git --names-only", "overwrite  p/d/y.key")
 }
 
 // As in a shell, .. after a link is the parent of the link's target.
@@ -69,7 +70,7 @@ func TestLargeImport(t *testing.T) {
 	value := strings.Repeat("v", 900_000)
 	var pairs []string
 	for i := 5; i > 0; i-- {
-		pairs = append(pairs, fmt.Sprintf(`{"key":"p/%d","value":%q}`, i, base64.StdEncoding.EncodeToString([]byte(value))))
+		pairs = append(pairs, fmt.Sprintf(`{"key":"p/%d","flags":0,"value":%q}`, i, base64.StdEncoding.EncodeToString([]byte(value))))
 		writeFiles(t, dir, map[string]string{fmt.Sprint(i): value})
 	}
 	consul := "[" + strings.Join(pairs, ",") + "]"
@@ -92,14 +93,15 @@ func TestLargeImport(t *testing.T) {
 func TestRestoreFromOtherStores(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
-	const consul = `[{"key":"top","flags":7,"value":"MQ=="},{"key":"app/","value":""},{"key":"app/a","value":"MQ=="},` +
-		`{"key":"app/lock","flags":3304740253564472344,"value":""}]`
+	const consul = `[{"key":"top","flags":7,"value":"MQ=="},{"key":"app/","flags":0,"value":""},` +
+		`{"key":"app/a","flags":0,"value":"MQ=="},{"key":"app/lock","flags":3304740253564472344,"value":""}]`
 	dir := t.TempDir()
 	writeFiles(t, dir, map[string]string{"etcd.json": `{"header":{},"kvs":[{"key":"dG9w","value":"Mg=="}],"count":1}`})
 	etcd := oneWord(filepath.Join(dir, "etcd.json"))
 
 	u.runWith(strings.NewReader(consul[:len(consul)-1]), "restore -", "incomplete")
-	u.runWith(strings.NewReader(`[{"key":"a","value":""},{"key":"a","value":"","namespace":"b"}]`), "restore -", `"a" twice`)
+	const twice = `[{"key":"a","flags":0,"value":""},{"key":"a","flags":0,"value":"","namespace":"b"}]`
+	u.runWith(strings.NewReader(twice), "restore -", `"a" twice`)
 	u.runWith(strings.NewReader(consul), "restore -", "flags of 1 key.*1 folder.*1 key with a lease.*2 keys restored")
 	u.run("ls --values", "^app/a\t1\ntop\t1\n <nil>")
 

@@ -1,60 +1,53 @@
 package keyfiles
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
-	"maps"
 	"os"
-	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 
 	"pontoon/api"
-	"pontoon/internal/base/shell"
 	"pontoon/internal/data/kv"
 )
 
 const (
-	gitDir     = ".git"
-	gitKeep    = ".gitkeep" // by convention, it only makes Git keep an empty directory
-	volumeData = "..data"   // in a volume of Kubernetes, the link to the current files
-
-	separator = string(filepath.Separator)
+	gitDir  = ".git"
+	gitKeep = ".gitkeep" // by convention, it only makes Git keep an empty directory
 )
 
-var lfsPointer = regexp.MustCompile(`^version https://git-lfs\.github\.com/spec/v1\r?\n(ext-.*\n)*oid sha256:`)
+// placeholder matches what a checkout has instead of a file's content, until Git LFS or git-crypt replaces it.
+var placeholder = regexp.MustCompile(`^(version https://git-lfs\.github\.com/spec/v1\r?\n(ext-.*\n)*oid sha256:|\x00GITCRYPT\x00)`)
+
+// errLink refuses a link inside the source. In a pull request, one could make the preview print the pipeline's credentials.
+var errLink = errors.New("is a symbolic link, which could lead to any file on this machine\n" +
+	"use the file itself, and in a checkout, git add it; for a ConfigMap or Secret volume, name its subdirectory ..data")
 
 // Target describes the keys that a directory is compared with.
 type Target struct {
 	Prefix string
 	Delete bool                        // the keys that have no file are deleted
+	NoGit  bool                        // a checkout is read like any other directory
 	List   func() ([]api.Entry, error) // returns the keys under Prefix; it is called only if files may be missing
 }
 
-// FromDirectory returns a key for each file below dir, except for .git and the files that Git ignores. Its name is the
-// prefix and the file's path. The source fails at its end if keys of the target depend on a file that it lacks.
+// FromDirectory returns a key for each file below dir; in a checkout, for each file that Git would commit. Its name is
+// the prefix and the file's path. The source fails at its end if keys of the target depend on a file that it lacks.
 func FromDirectory(ctx context.Context, dir string, target Target) Source {
 	return Source{HasFolders: true, each: func(visit visitor, note noter) (int64, error) {
-		if err := checkLinks(ctx, dir); err != nil {
-			return 0, err
-		}
-		root, err := os.OpenRoot(dir)
+		realDir, err := resolve(ctx, dir, target.NoGit)
 		if err != nil {
 			return 0, err
 		}
-		defer root.Close()
-
-		r := directoryReader{ctx: ctx, dir: dir, Target: target, visit: visit, note: note}
-		r.ignored = map[string]bool{}
-		r.absent = map[string]bool{}
-		r.empty = map[string]bool{}
-		if err := r.readFolder(root, "", false); err != nil {
+		r := directoryReader{Target: target, ctx: ctx, dir: realDir, visit: visit, note: note}
+		r.visited = map[string]bool{}
+		r.folded = map[string]os.FileInfo{}
+		r.gaps = map[string]string{}
+		if err := r.readFolder(""); err != nil {
 			return 0, err
 		}
 		return 0, r.checkComplete()
@@ -65,106 +58,119 @@ func FromDirectory(ctx context.Context, dir string, target Target) Source {
 type directoryReader struct {
 	Target
 	ctx   context.Context
-	dir   string
+	dir   string // the real path of the source
 	visit visitor
 	note  noter
 
-	value   bytes.Buffer
-	files   int             // other than .gitkeep
-	ignored map[string]bool // files, and repositories that are ignored as a whole
-	absent  map[string]bool // the results of sparseFiles that have not been found
-	empty   map[string]bool // folders; only with Delete
+	files   int                    // other than .gitkeep
+	visited map[string]bool        // files and folders
+	folded  map[string]os.FileInfo // the files, by their names in lower case
+	gaps    map[string]string      // the files and folders that must have no keys, each with the reason
 }
 
-// readFolder visits a directory. fs.WalkDir would reject names that are not UTF-8.
-func (r *directoryReader) readFolder(dir *os.Root, folder string, inWorkTree bool) error {
-	all, err := list(dir, -1)
+// entry is a file or a directory to be read.
+type entry struct {
+	name  string    // relative to the folder that was listed
+	git   *checkout // that has listed it, if any
+	state string    // if Git tracks it: the tag, mode, object ID and stage from git ls-files
+}
+
+func (r *directoryReader) readFolder(folder string) error {
+	entries, err := r.list(folder)
+	if len(entries) == 0 && r.Delete { // like a submodule in an archive, or after its checkout has failed
+		r.gaps[folder] = "is empty\nif it is a submodule, check it out; to delete its keys, remove the directory"
+	}
+	for i := 0; i < len(entries) && err == nil; i++ {
+		err = r.readEntry(folder+entries[i].name, &entries[i])
+	}
+	return err
+}
+
+// list returns the entries of a plain directory, or what Git would commit at any depth. In a checkout, no name comes from
+// the disk, so none has to be matched with Git's spelling.
+func (r *directoryReader) list(folder string) (entries []entry, err error) {
+	c := &checkout{ctx: r.ctx, dir: filepath.Join(r.dir, folder), attributes: map[[2]string]string{}}
+	isCheckout := isTop(c.dir) || folder == "" && findTop(c.dir) != ""
+	if isCheckout && !r.NoGit && !c.isIgnored() {
+		entries, ignored := c.list()
+		for _, name := range ignored {
+			r.note(ignoredByGit, r.Prefix+folder+name)
+			r.gaps[folder+name] = "is ignored by Git\nto deploy ignored files, add them with git add --force, or generate all " +
+				"files in a directory that is itself ignored; if the key was published by mistake, delete it with pontoon del"
+		}
+		return entries, c.err
+	}
+
+	all, err := os.ReadDir(c.dir) // fs.WalkDir would reject names that are not UTF-8
 	if err != nil {
-		return pathError(folder, err)
+		return nil, pathError(folder, err)
 	}
-	entries := slices.DeleteFunc(all, func(e fs.DirEntry) bool { return e.Name() == gitDir })
-	if len(entries) == 0 && r.Delete {
-		r.empty[folder] = true
+	for _, e := range slices.DeleteFunc(all, func(e os.DirEntry) bool { return e.Name() == gitDir }) {
+		entries = append(entries, entry{name: e.Name()})
 	}
-
-	// Git does not look into submodules and nested repositories, so each is asked separately.
-	if isTop := len(entries) < len(all); isTop || folder == "" {
-		inWorkTree, err = r.askGit(folder, isTop)
-		if err != nil {
-			return err
-		}
-	}
-
-	if err := r.visit(&api.Entry{Key: r.Prefix + folder}); err != nil {
-		return err
-	}
-	for _, e := range entries {
-		name := folder + e.Name()
-		delete(r.absent, name)
-		switch {
-		case r.ignored[name], e.IsDir() && r.ignored[name+"/"]:
-			r.note(ignoredByGit, r.Prefix+name)
-		case e.Type().IsRegular():
-			err = r.readFile(dir, name)
-		case e.IsDir():
-			err = r.readSubfolder(dir, name, inWorkTree)
-		case e.Type()&fs.ModeSymlink != 0:
-			err = r.linkError(name)
-		case inWorkTree: // Git neither commits nor lists pipes and sockets
-			r.ignored[name] = true
-			r.note(ignoredByGit, r.Prefix+name)
-		default:
-			err = fmt.Errorf("%q is not a regular file", name)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return entries, r.visitPath(folder, nil)
 }
 
-// askGit records the files below a folder that Git ignores, and those that may not be checked out.
-func (r *directoryReader) askGit(folder string, isTop bool) (inWorkTree bool, err error) {
-	dir := r.dir + separator + folder // filepath.Join would resolve .. before the links in r.dir
-	ignored, inWorkTree, err := ignoredFiles(r.ctx, dir, isTop)
-	if err != nil || !inWorkTree {
-		return false, err
+// readEntry visits a regular file or a directory, and refuses everything else.
+func (r *directoryReader) readEntry(name string, e *entry) error {
+	location := filepath.Join(r.dir, name)
+	info, err := os.Lstat(location)
+	isDir := err == nil && info.IsDir()
+	switch {
+	case isDir && (e.git == nil || isTop(location)): // Git does not look into other repositories
+		return r.readFolder(name + "/")
+	case strings.HasPrefix(e.state, "H 160000"):
+		return fmt.Errorf("the submodule %q is not checked out; run git submodule update --init --recursive", location)
+	case e.state != "" && (isDir || errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)):
+		return nil // Git would commit the file's deletion
+	case err != nil:
+		return pathError(name, err)
+	case info.Mode()&os.ModeSymlink != 0, strings.HasPrefix(e.state, "H 120000"): // as with core.symlinks=false
+		return fmt.Errorf("%q %w", name, errLink)
+	case !info.Mode().IsRegular():
+		return fmt.Errorf("%q is not a regular file; remove it from the source", name)
+	case info.Size() > kv.MaxValueSize:
+		return fmt.Errorf("%q is too large for a value: it has %d bytes", name, info.Size())
+	case e.git != nil && os.SameFile(info, r.folded[strings.ToLower(name)]):
+		return fmt.Errorf("%q is also in Git in another letter case, but this system has one file for both; rename one", name)
 	}
-	for _, name := range ignored {
-		r.ignored[folder+name] = true
-	}
-	sparse, err := sparseFiles(r.ctx, dir)
-	for _, name := range sparse {
-		r.absent[folder+name] = true
-	}
-	return true, err
-}
+	r.folded[strings.ToLower(name)] = info
 
-// linkError refuses a link inside the source. In a pull request, one could make the preview print the pipeline's
-// credentials.
-func (r *directoryReader) linkError(name string) error {
-	hint := "use the file or directory itself"
-	data := strings.TrimSuffix(r.dir, separator) + separator + volumeData
-	if _, err := os.Stat(data); err == nil {
-		hint = "for a ConfigMap or Secret volume, use " + shell.Quote(data)
-	}
-	return fmt.Errorf("%q is a symbolic link, which could lead to any file on this machine; %s", name, hint)
-}
-
-// checkComplete returns an error if the source has no files, or if a key would be lost or become outdated because its
-// file is ignored or has not been checked out.
-func (r *directoryReader) checkComplete() error {
-	const keepIgnored = "to deploy ignored files, add them with git add --force, or generate all files in a directory " +
-		"that is itself ignored"
-	for _, name := range slices.Sorted(maps.Keys(r.absent)) {
-		r.note(notCheckedOut, r.Prefix+name)
+	value, err := os.ReadFile(location)
+	if err == nil && e.git != nil {
+		value, err = e.asCloned(value)
 	}
 	switch {
-	case r.files == 0 && len(r.ignored) > 0:
-		return errors.New("the directory has no files, except for some that Git ignores\n" + keepIgnored)
+	case err != nil:
+		return pathError(name, err)
+	case placeholder.Match(value):
+		return fmt.Errorf("%q is a Git LFS pointer, or is encrypted by git-crypt; run git lfs pull or git-crypt unlock", name)
+	case info.Name() != gitKeep:
+		r.files++
+	}
+	return r.visitPath(name, value)
+}
+
+// visitPath visits a file or a folder, after the folders around it that have not been visited.
+func (r *directoryReader) visitPath(name string, value []byte) error {
+	r.visited[name] = true
+	if parent, _ := filepath.Split(strings.TrimSuffix(name, "/")); !r.visited[parent] {
+		if _, err := os.Readlink(filepath.Join(r.dir, parent)); err == nil { // Git still lists the files that it has replaced
+			return fmt.Errorf("%q %w", parent, errLink)
+		}
+		if err := r.visitPath(parent, nil); err != nil {
+			return err
+		}
+	}
+	return r.visit(&api.Entry{Key: r.Prefix + name, Value: value})
+}
+
+// checkComplete returns an error if the source has no files, or if a key in a gap would be lost or become outdated.
+func (r *directoryReader) checkComplete() error {
+	switch {
 	case r.files == 0:
-		return errors.New("the directory has no files")
-	case len(r.ignored)+len(r.absent)+len(r.empty) == 0:
+		return errors.New("the directory has no files, or only some that Git ignores; to deploy those, run git add --force")
+	case len(r.gaps) == 0:
 		return nil
 	}
 
@@ -173,101 +179,20 @@ func (r *directoryReader) checkComplete() error {
 		return err
 	}
 	for _, e := range stored {
-		if e.Lease != 0 { // a deploy neither creates nor deletes these
-			continue
-		}
 		name := e.Key[len(r.Prefix):]
-		if r.ignored[name] || folderAmong(r.ignored, name) != "" {
-			return fmt.Errorf("the file %q is ignored by Git, but the key %q exists\n%s; if the key was published by mistake, "+
-				"delete it with pontoon del", name, e.Key, keepIgnored)
-		}
-		if r.Delete && r.isAbsent(name) {
-			return fmt.Errorf("the file %q is not checked out, so --delete would remove the key %q\n"+
-				"add it to the sparse checkout with git sparse-checkout add, or omit --delete", name, e.Key)
-		}
-		if folder := folderAmong(r.empty, name); folder != "" {
-			return fmt.Errorf("the directory %q is empty, so --delete would remove keys such as %q\n"+
-				"if it is a submodule, run git submodule update --init --recursive; to delete its keys, remove the directory",
-				folder, e.Key)
+		for end := 1; end <= len(name) && e.Lease == 0; end++ { // a deploy neither creates nor deletes a key with a lease
+			isFolder := name[end-1] == '/'
+			if reason := r.gaps[name[:end]]; reason != "" && isFolder == (end < len(name)) {
+				return fmt.Errorf("the key %q exists, but %q %s", e.Key, name[:end], reason)
+			}
 		}
 	}
 	return nil
 }
 
-// isAbsent reports whether a sparse checkout lacks a file, or a submodule that would contain it.
-func (r *directoryReader) isAbsent(name string) bool {
-	for end, c := range name {
-		if c == '/' && r.absent[name[:end]] {
-			return true
-		}
-	}
-	return r.absent[name]
-}
-
-// folderAmong returns the folder of a set that contains name at any depth, or "".
-func folderAmong(folders map[string]bool, name string) string {
-	for end := range len(name) {
-		if end > 0 && name[end-1] == '/' && folders[name[:end]] {
-			return name[:end]
-		}
-	}
-	return ""
-}
-
-func (r *directoryReader) readSubfolder(parent *os.Root, name string, inWorkTree bool) error {
-	dir, err := parent.OpenRoot(path.Base(name))
-	if err != nil {
-		return pathError(name, err)
-	}
-	defer dir.Close()
-	return r.readFolder(dir, name+"/", inWorkTree)
-}
-
-func (r *directoryReader) readFile(dir *os.Root, name string) error {
-	f, err := dir.Open(path.Base(name))
-	if err != nil {
-		return pathError(name, err)
-	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return pathError(name, err)
-	}
-	if info.Size() > kv.MaxValueSize {
-		return fmt.Errorf("%q is too large for a value: it has %d bytes", name, info.Size())
-	}
-
-	r.value.Reset()
-	r.value.Grow(int(info.Size()) + bytes.MinRead)
-	if _, err := r.value.ReadFrom(f); err != nil {
-		return pathError(name, err)
-	}
-	if lfsPointer.Match(r.value.Bytes()) {
-		return fmt.Errorf("%q is a Git LFS pointer instead of the file's content; run git lfs pull", name)
-	}
-	if path.Base(name) != gitKeep {
-		r.files++
-	}
-	return r.visit(&api.Entry{Key: r.Prefix + name, Value: r.value.Bytes()})
-}
-
-// list returns up to n entries of a directory, like os.File.ReadDir.
-func list(dir *os.Root, n int) ([]fs.DirEntry, error) {
-	f, err := dir.Open(".")
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	entries, err := f.ReadDir(n)
-	if err == io.EOF {
-		return nil, nil
-	}
-	return entries, err
-}
-
 // pathError returns err with a quoted name instead of its own, which could contain control characters.
 func pathError(name string, err error) error {
-	if e, is := errors.AsType[*fs.PathError](err); is {
+	if e, is := errors.AsType[*os.PathError](err); is {
 		err = e.Err
 	}
 	return fmt.Errorf("%q: %w", name, err)

@@ -1,6 +1,7 @@
 package keyfiles
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,24 +26,21 @@ type directoryTest struct {
 	env          []string // ROOT stands for the repository's parent, here and in dir
 	stored       string   // the names of the existing keys; those that end in * have a lease
 	keep         bool     // without --delete
-	want         string   // a regular expression for the names of the files, or for the error
+	noGit        bool
+	want         string // a regular expression for the names of the files, or for the error
 }
 
 func (tt directoryTest) run(t *testing.T) {
 	root := t.TempDir()
 	writeConfig(t, root)
-	script := exec.Command("sh", "-ec", prelude+tt.script)
-	script.Dir = root
-	if out, err := script.CombinedOutput(); err != nil {
-		t.Fatalf("the script failed: %v\n%s", err, out)
-	}
+	runScript(t, root, prelude+tt.script)
 	t.Chdir(filepath.Join(root, "repo", tt.workDir))
 	for _, variable := range tt.env {
 		name, value, _ := strings.Cut(strings.ReplaceAll(variable, "ROOT", root), "=")
 		t.Setenv(name, value)
 	}
 
-	target := Target{Prefix: "p/", Delete: !tt.keep}
+	target := Target{Prefix: "p/", Delete: !tt.keep, NoGit: tt.noGit}
 	target.List = func() (stored []api.Entry, _ error) {
 		for name := range strings.FieldsSeq(tt.stored) {
 			e := api.Entry{Key: "p/" + strings.TrimSuffix(name, "*")}
@@ -67,6 +65,15 @@ func (tt directoryTest) run(t *testing.T) {
 	}
 }
 
+func runScript(t *testing.T, dir, script string) {
+	t.Helper()
+	command := exec.Command("sh", "-ec", script)
+	command.Dir = dir
+	if out, err := command.CombinedOutput(); err != nil {
+		t.Fatalf("the script failed: %v\n%s\n%s", err, out, script)
+	}
+}
+
 // writeConfig replaces the machine's configuration of Git.
 func writeConfig(t *testing.T, root string) {
 	config := filepath.Join(root, "gitconfig")
@@ -74,11 +81,13 @@ func writeConfig(t *testing.T, root string) {
 	t.Setenv("GIT_CONFIG_GLOBAL", config)
 	t.Setenv("GIT_CONFIG_NOSYSTEM", "1")
 	t.Setenv("XDG_CONFIG_HOME", root)
-	t.Setenv("GIT_CEILING_DIRECTORIES", filepath.Dir(root))
 }
 
 const addSubmodule = `git init -q ../lib; file ../lib/b; echo secret >../lib/.gitignore; commit ../lib
 git submodule -q add ../lib c/lib; commit; `
+
+// brokenGit imitates the placeholder on a Mac without the command line tools.
+const brokenGit = `mkdir ../bin; printf '#!/bin/sh\necho xcrun >&2; exit 1' >../bin/git; chmod +x ../bin/git`
 
 func TestIgnoredFiles(t *testing.T) {
 	for _, tt := range []directoryTest{
@@ -104,14 +113,21 @@ func TestIgnoredFiles(t *testing.T) {
 		{name: "second work tree", script: "git worktree add -q ../w; file ../w/c/.env", dir: "../w/c", want: "a"},
 		{name: "in a hook", env: []string{"GIT_DIR=ROOT/repo/.git", "GIT_INDEX_FILE=.git/index"}, want: "a"},
 		{name: "program in the configuration", script: "git config core.fsmonitor 'printf ran >>c/a; false'", want: "a"},
-		{name: "no work tree", script: "rm -rf .git", env: []string{"LANGUAGE=de", "LC_ALL=C.UTF-8"}, want: ".env a"},
-		{name: "no git", env: []string{"PATH=ROOT"}, want: ".env a"},
+		{name: "no work tree", script: "rm -rf .git; " + brokenGit, env: []string{"PATH=ROOT/bin"}, want: ".env a"},
+		{name: "rules that are not checked out", script: "git sparse-checkout set --no-cone /c/; file c/.env", want: "a"},
+		{name: "leftover", script: "rm -rf .git; file .git/HEAD", want: ".env a"},
+		{name: "with --no-git", env: []string{"PATH=ROOT"}, noGit: true, want: ".env a"},
+		{name: "above the ceiling", env: []string{"GIT_CEILING_DIRECTORIES=ROOT/repo"}, want: "a"},
+		{name: "empty attribute", script: "echo '* x=' >.gitattributes", want: "a"},
 
+		{name: "no git", env: []string{"PATH=ROOT"}, want: "error: could not ask git.*not found.*--no-git"},
+		{name: "broken git", script: brokenGit, env: []string{"PATH=ROOT/bin"}, want: "error: .*xcrun.*--no-git"},
+		{name: "damaged HEAD", script: "git init -q ..; echo x >.git/HEAD", want: "error: could not ask git.*"},
 		{name: "another owner", env: []string{"GIT_TEST_ASSUME_DIFFERENT_OWNER=1"}, want: "error: .*safe.directory.*"},
 		{name: "damaged index", script: "echo x >.git/index", want: "error: could not ask git.*index.*"},
 		{name: "missing repository", script: "rm -rf .git; echo 'gitdir: gone' >.git", want: "error: could not ask git.*gone.*"},
 		{name: "committed repository", script: "git init -q --bare c/b", dir: "c/b", want: "error: could not ask git.*"},
-		{name: "only ignored files", script: "rm c/a", want: "error: .*no files, except.*git add --force.*"},
+		{name: "only ignored files", script: "rm c/a", want: "error: .*no files, or only.*git add --force.*"},
 		{name: "deployed before", stored: ".env", keep: true, want: `error: .*"p/.env" exists.*git add --force.*pontoon del`},
 		{name: "repository deployed before", script: "git init -q c/build", stored: "build/d/b", want: `error: .*"p/build/d/b" exists.*`},
 		{name: "other keys", script: "file c/build/x", stored: ".env* .env2 .env/x build/ build/old", want: "a"},
@@ -122,37 +138,55 @@ func TestIgnoredFiles(t *testing.T) {
 
 func TestIncompleteDirectory(t *testing.T) {
 	const pointer = `version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 12345\n`
-	const sparse = "file c/d/b c/e/b; commit; git sparse-checkout set --cone c/e"
+	const (
+		sparse   = "file c/d/b c/e/b; commit; git sparse-checkout set --cone c/e"
+		clone    = addSubmodule + "git clone -q . ../clone; "
+		missing  = `error: the submodule ".*lib" is not checked out; run git submodule update.*`
+		moved    = `error: the submodule ".*lib" is not at the recorded commit.*`
+		skipped  = `error: ".*/%s" is outside the sparse checkout, or .*git sparse-checkout add.*`
+		conflict = "git checkout -qb x; echo 1 >c/a; commit; git checkout -q -; echo 2 >c/a; commit; ! git merge x; "
+	)
 	for _, tt := range []directoryTest{
+		{name: "missing submodule", script: clone, dir: "../clone/c", keep: true, want: missing},
+		{name: "stray file in a missing submodule", script: clone + "file ../clone/c/lib/x", dir: "../clone/c", want: missing},
+		{name: "source is a missing submodule", script: clone + "file ../clone/c/lib/x", dir: "../clone/c/lib", want: missing},
+		{name: "source in a missing submodule", script: clone + "file ../clone/c/lib/d/x", dir: "../clone/c/lib/d", want: "error: .*"},
+		{name: "emptied submodule", script: addSubmodule + "git -C c/lib rm -qr .", stored: "lib/b", want: "error: .*is empty.*"},
+		{name: "moved submodule", script: addSubmodule + "file c/lib/x; commit c/lib", want: moved},
+		{name: "source in a moved submodule", script: addSubmodule + "file c/lib/d/x; commit c/lib", dir: "c/lib/d", want: moved},
 		{
-			name:   "missing submodule",
-			script: addSubmodule + "git clone -q . ../clone",
-			dir:    "../clone/c",
-			stored: "lib/d/b",
-			want:   `error: the directory "lib/" is empty.*git submodule update.*`,
+			name:   "moved submodule that git status omits",
+			script: addSubmodule + "git config submodule.c/lib.ignore all; file c/lib/x; commit c/lib",
+			want:   moved,
 		},
-		{name: "empty, without git", script: "mkdir c/e", env: []string{"PATH=ROOT"}, stored: "e/b", want: "error: .*is empty.*"},
-		{name: "empty, without --delete", script: "mkdir c/e", stored: "e/b", keep: true, want: "a"},
-		{name: "empty, with keys that stay", script: "mkdir c/e", stored: "e/ e/lock* else removed/b", want: "a"},
-		{name: "emptied on purpose", script: "file c/e/.gitkeep", stored: "e/b", want: "a e/.gitkeep"},
-		{name: "sparse", script: sparse, stored: "a d/b", want: `error: the file "d/b" is not checked out.*git sparse-checkout add.*`},
-		{name: "sparse index", script: sparse + " --sparse-index", stored: "d/b", want: "error: .*not checked out.*"},
+		{name: "added submodule", script: addSubmodule + "git -C c/lib rm -q .gitignore; commit c/lib; git add .", want: "a lib/b"},
+		{name: "conflict", script: conflict, want: `error: ".*c/a" has a conflict.*git add.*`},
+		{name: "conflict elsewhere", script: conflict + "file d/b", dir: "d", want: "b"},
+		{name: "empty", script: "rm -rf .git c/.env; mkdir c/e", stored: "e/b", want: "error: .*is empty.*"},
+		{name: "empty, without --delete", script: "rm -rf .git c/.env; mkdir c/e", stored: "e/b", keep: true, want: "a"},
+		{name: "empty, with keys that stay", script: "rm -rf .git c/.env; mkdir c/e", stored: "e/ e/lock* else removed/b", want: "a"},
+		{name: "emptied on purpose", script: "rm -rf .git c/.env; file c/e/.gitkeep", stored: "e/b", want: "a e/.gitkeep"},
+		{name: "sparse", script: sparse, keep: true, want: fmt.Sprintf(skipped, "d/b")},
+		{name: "sparse index", script: sparse + " --sparse-index", want: fmt.Sprintf(skipped, "d/b")},
 		{
 			name:   "sparse, without a submodule",
 			script: addSubmodule + "git clone -q --sparse . ../clone; git -C ../clone sparse-checkout set --no-cone /c/a",
 			dir:    "../clone/c",
-			stored: "lib/b",
-			want:   "error: .*not checked out.*",
+			want:   fmt.Sprintf(skipped, "lib"),
 		},
-		{name: "sparse, without --delete", script: sparse, stored: "d/b", keep: true, want: "a e/b"},
-		{name: "sparse, with other keys", script: sparse, stored: "d/b* d/removed", want: "a e/b"},
 		{name: "sparse, around the source", script: sparse, dir: "c/e", stored: "b d/b", want: "b"},
-		{name: "skipped but present", script: "git update-index --skip-worktree c/a", stored: "a", want: "a"},
+		{name: "skip-worktree", script: "git update-index --skip-worktree c/a", want: fmt.Sprintf(skipped, "a")},
+		{name: "assume-unchanged", script: "git update-index --assume-unchanged c/a", want: fmt.Sprintf(skipped, "a")},
+		{name: "one file for two names", script: "ln -f c/a c/A || :; git update-index --add --cacheinfo 100644,$(git rev-parse :c/a),c/A",
+			want: `error: "a" is also in Git in another letter case.*`},
+		{name: "file becomes a directory", script: "rm c/a; file c/a/b", want: "a/b"},
+		{name: "directory becomes a file", script: "file c/d/b; commit; rm -r c/d; file c/d", want: "a d"},
 		{name: "deleted but not staged", script: "file c/b; commit; rm c/b", stored: "b", want: "a"},
-		{name: "only .gitkeep", script: "file e/.gitkeep e/d/.gitkeep", dir: "e", want: "error: the directory has no files"},
+		{name: "only .gitkeep", script: "file e/.gitkeep e/d/.gitkeep", dir: "e", want: "error: the directory has no files.*"},
 		{name: "LFS pointer", script: "printf '" + pointer + "' >c/b", want: `error: "b" is a Git LFS pointer.*`},
+		{name: "git-crypt", script: `printf '\0GITCRYPT\0x' >c/b`, noGit: true, want: `error: "b" is .*git-crypt unlock`},
 		{name: "text about LFS", script: "printf 'like " + pointer + "' >c/b", want: "a b=like .*"},
-		{name: "pipe", script: "rm -rf .git; mkfifo c/b", want: `error: "b" is not a regular file`},
+		{name: "pipe", script: "rm -rf .git; mkfifo c/b", want: `error: "b" is not a regular file.*`},
 	} {
 		t.Run(tt.name, tt.run)
 	}
@@ -160,15 +194,26 @@ func TestIncompleteDirectory(t *testing.T) {
 
 func TestLinks(t *testing.T) {
 	const (
-		refused = `error: "l" is a symbolic link that a commit .*`
+		refused = `error: ".*/l" is a symbolic link that a commit .*`
 		volume  = "file ../v/..2026/b; ln -s ..2026 ../v/..data; ln -s ..data/b ../v/b"
 	)
-	noGit := []string{"PATH=ROOT"}
 	for _, tt := range []directoryTest{
-		{name: "inside", script: "ln -s a c/b", want: `error: "b" is a symbolic link, .*itself`},
+		{name: "inside", script: "ln -s a c/b", want: `error: "b" is a symbolic link, .*itself.*`},
+		{
+			name:   "checked out as a file",
+			script: "ln -s a c/b; commit; git clone -qc core.symlinks=false . ../clone",
+			dir:    "../clone/c",
+			want:   `error: "b" is a symbolic link.*`,
+		},
+		{
+			name:   "ignored, in place of a directory",
+			script: "file c/d/b ../x/b; commit; rm -r c/d; ln -s ../../x c/d; echo d >.gitignore",
+			want:   `error: "d/" is a symbolic link.*`,
+		},
+		{name: "in place of a directory", script: "file c/d/a; commit; rm -r c/d; ln -s . c/d", want: `error: "d" is a symbolic link.*`},
 		{name: "volume", script: volume, dir: "../v/..data", want: "b"},
 		{name: "volume from inside", script: volume, workDir: "../v", dir: "..data", want: "b"},
-		{name: "top of a volume", script: volume, dir: "../v", want: `error: .* use \.\./v/\.\.data`},
+		{name: "top of a volume", script: volume, dir: "../v", want: `error: .* subdirectory \.\.data`},
 		{name: "into a work tree", script: "ln -s repo ../current", workDir: "..", dir: "current/c", want: "a"},
 		{name: "absolute", script: "mkdir ../w; ln -s ../repo/c ../w/l", workDir: "../w", dir: "ROOT/w/l", want: "a"},
 		{name: "untracked", script: "file ../out/b; ln -s ../out l", dir: "l", want: "b"},
@@ -185,10 +230,57 @@ func TestLinks(t *testing.T) {
 		{name: "tracked, to untracked files", script: "ln -s c l; commit; file c/token", dir: "l", want: refused},
 		{name: "untracked files in a submodule", script: addSubmodule + "ln -s c/lib l; commit; file l/x", dir: "l", want: refused},
 		{name: "tracked, to another repository", script: addSubmodule + "ln -s ../lib l; commit", dir: "l", want: refused},
-		{name: "no git, outward", script: "file ../x/b; ln -s ../x l", env: noGit, dir: "l", want: refused},
-		{name: "no git, to the working directory", script: "ln -s . l", env: noGit, dir: "l", want: refused},
-		{name: "no git, to .git", script: "ln -s .git l", env: noGit, dir: "l", want: refused},
+		{
+			name:   "tracked in another letter case",
+			script: "file ../x/b; ln -s ../x L; commit; git config core.ignorecase true; mv L l",
+			dir:    "l",
+			want:   refused,
+		},
+		{name: "no git, out of the checkout", script: "file ../x/b; ln -s ../x l", noGit: true, dir: "ROOT/repo/l", want: refused},
+		{name: "no git, outward", script: "file ../x/b; ln -s ../x l", noGit: true, dir: "l", want: refused},
+		{name: "no git, to the working directory", script: "ln -s . l", noGit: true, dir: "l", want: refused},
+		{name: "no git, to .git", script: "ln -s .git l", noGit: true, dir: "l", want: refused},
 	} {
 		t.Run(tt.name, tt.run)
+	}
+}
+
+func TestLineEndings(t *testing.T) {
+	const (
+		files   = `printf 'v\n' >c/a; printf 'v\r\n' >c/dos; commit; `
+		windows = files + "git clone -qc core.autocrlf=true . ../w; cd ../w; "
+		filter  = windows + `echo 'x filter=f' >.gitattributes; printf 'v\r\n' >c/x; git config filter.f.clean `
+	)
+	for _, tt := range []directoryTest{
+		{name: "from Windows", script: windows, want: "a\n dos"},
+		{name: "edited on Windows", script: windows + `printf 'e\r\n' | tee c/a c/dos c/new`, want: "a=e\n dos=e\r\n new=e"},
+		{name: "read on another system", script: windows + "git config core.autocrlf false", want: `error: "a": .*core.autocrlf.*`},
+		{name: "requested", script: windows + `echo '*.bat eol=crlf' >.gitattributes; echo v >c/b.bat`, want: "a\n b.bat\r\n dos"},
+		{name: "binary filter", script: filter + "gzip; commit", want: "a\n dos\r\n x"},
+		{name: "text filter", script: filter + "'tr v w'; commit", want: `error: "x": .*-text.*`},
+	} {
+		tt.dir = "../w/c"
+		t.Run(tt.name, tt.run)
+	}
+}
+
+// The clone lacks the rules for ignoring files, and files with CRLF that are not checked out.
+func TestPartialCloneFetchesNothing(t *testing.T) {
+	const partial = `printf 'v\r\n' >c/dos; echo other >elsewhere; commit; git config uploadpack.allowFilter true
+git clone -q --no-checkout --filter=blob:none "file://$PWD" ../p; cd ../p; git sparse-checkout set --no-cone /c/; git checkout -q
+git config remote.origin.uploadpack "touch '$FETCHED'; git upload-pack"; `
+	for _, tt := range []directoryTest{
+		{name: "complete source", script: partial, dir: "../p/c", want: "a dos"},
+		{name: "incomplete source", script: partial, dir: "../p", want: "error: .*outside the sparse checkout.*"},
+		{name: "unknown rules", script: partial + "file c/.env", dir: "../p/c", want: "error: could not ask git.*"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			fetched := filepath.Join(t.TempDir(), "fetched")
+			t.Setenv("FETCHED", fetched)
+			tt.run(t)
+			if _, err := os.Stat(fetched); err == nil {
+				t.Error("git has fetched from the origin")
+			}
+		})
 	}
 }

@@ -34,7 +34,7 @@ func (s Source) fill(ctx context.Context, dir, prefix string) (end api.Trailer, 
 		return end, err
 	}
 	defer root.Close()
-	entries, err := list(root, 1)
+	entries, err := fs.ReadDir(root.FS(), ".")
 	if err != nil {
 		return end, err
 	}

@@ -14,7 +14,6 @@ type loss struct{ format, noun string }
 
 var (
 	ignoredByGit  = loss{"left out %s that Git ignores", "file"}
-	notCheckedOut = loss{"left out %s that the sparse checkout lacks", "file"}
 	leased        = loss{"left out %s with a lease, a session or a lock", "key"}
 	consulFolder  = loss{"left out %s of Consul", "folder"}
 	consulFlags   = loss{"dropped Consul's flags of %s", "key"}

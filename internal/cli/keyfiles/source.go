@@ -1,11 +1,11 @@
 // Package keyfiles reads and writes the files of pontoon apply, diff and export, and converts the output of other stores
-// for pontoon restore. Its memory does not depend on the size of a file.
+// for pontoon restore. It keeps only one value in memory at a time.
 //
 //	source.go           exports of Pontoon, and how the format of a file is recognized
 //	foreign.go          the output of Consul and etcdctl
 //	sort.go             the order that a restore needs
 //	directory.go        directories with one file for each key
-//	git.go              which files Git ignores or has not checked out, and which links a commit could have made
+//	git.go              what Git would commit, and which links a commit could have made
 //	directorywriter.go  exports into a directory
 //	notes.go            what a source has left out
 //	controls.go         JSON that is safe to print
