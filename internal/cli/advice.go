@@ -101,7 +101,7 @@ func (s survey) findSmallDisks() {
 }
 
 // upgradeAdvice returns the members' own advice about an unfinished upgrade. There is none between builds of the same
-// level, or if the statuses have passed through a build before level 3; it then compares the builds.
+// level, so it also compares the builds.
 func (s survey) upgradeAdvice() string {
 	builds := map[string][]string{} // the names of the members that run each build
 	for _, status := range s.statuses() {
@@ -111,9 +111,6 @@ func (s survey) upgradeAdvice() string {
 		build := status.Version
 		if status.Commit != "" && status.Commit != "unknown" {
 			build += " from commit " + status.Commit
-		}
-		if _, isRecent := status.Flags[config.MaxLevelFlag]; status.Level > 0 && !isRecent {
-			build += " before feature level 3"
 		}
 		builds[build] = append(builds[build], s.name(status.ID))
 	}

@@ -115,9 +115,7 @@ func (u *undoRequest) removeSaved(s *backup.Source) {
 func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Imported, error) {
 	b := planBatch{request: u, query: url.Values{"restore": {"true"}, "match": {"*"}}}
 	b.query.Set("overwrite", fmt.Sprint(u.flags.overwrite))
-	if p.Series != 0 { // during an upgrade, a member may not know this option yet
-		b.query.Set("series", fmt.Sprint(p.Series))
-	}
+	b.query.Set("series", fmt.Sprint(p.Series))
 	var err error
 	if p.Delete.Count > 0 { // first, because the other keys may need the space
 		err = b.sendAll(lines, func(l backupfile.Line) bool { return l.Delete })
