@@ -13,8 +13,8 @@
 // The package requires Linux (macOS is untested), and the go command to build the server (see [Binary]). Like
 // t.Fatal, its functions must be called from the goroutine that runs the test.
 //
-// Importing this package upgrades etcd's client and gRPC in your go.mod to the server's versions. To keep
-// yours, see "Keep an older etcd client" in docs/clients.md.
+// Importing this package upgrades each module that you share with the server, such as etcd's client and gRPC.
+// To keep yours, see "Keep an older etcd client" in docs/clients.md.
 package pontoontest
 
 import (
