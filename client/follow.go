@@ -6,13 +6,23 @@ import (
 	"io"
 	"iter"
 	"net/http"
+	"strconv"
 	"sync"
+	"time"
 
 	"pontoon/api"
 )
 
+const (
+	// echoDelay is how long Follow waits for a write to arrive in its watch, before it asks whether it was in the range.
+	echoDelay = 50 * time.Millisecond
+	// minProgress is the shortest WatchOptions.Progress that a member accepts.
+	minProgress = 100 * time.Millisecond
+)
+
 // Follow returns all keys of a range in order, first immediately and then after each change. While the cluster is
-// unavailable, even at the start, it keeps trying. Changes that arrive during the loop body are returned together.
+// unavailable, even at the start, it keeps trying. Changes that arrive during the loop body are returned together,
+// and include all writes that the body has made with this client.
 //
 //	for config, err := range c.Follow(ctx, client.Range{Prefix: "config/"}) {
 //
@@ -33,14 +43,53 @@ func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, err
 			failure = c.updateMirror(ctx, keys, &local)
 		})
 
+		before := c.written.Load() // the latest write before the loop body
+		after := before
 		for range local.changed {
+			if after > before {
+				c.awaitWrites(ctx, keys, &local, after)
+			}
 			list, isNew := local.take()
+			before = c.written.Load()
 			if isNew && ctx.Err() == nil && !yield(list, nil) {
 				return
 			}
+			after = c.written.Load()
 		}
 		yield(api.List{}, failure)
 	}
+}
+
+// noteWrite records the revision in the response to a write, if it has one.
+func (c *Client) noteWrite(h http.Header) {
+	revision, err := strconv.ParseInt(h.Get("Kv-Revision"), 10, 64)
+	for err == nil {
+		known := c.written.Load()
+		if known >= revision || c.written.CompareAndSwap(known, revision) {
+			return
+		}
+	}
+}
+
+// awaitWrites waits until a mirror has all changes up to a revision. A loop body that saw only some of its own writes
+// would make the others again.
+func (c *Client) awaitWrites(ctx context.Context, keys Range, m *mirror, written int64) {
+	if m.await(written, time.After(echoDelay)) {
+		return
+	}
+
+	// Either the mirror's watch is slow, or the write was outside the range. A second watch finds out which. If that
+	// fails, the mirror's watch reports any error that lasts.
+	needed := m.revision()
+	for change, err := range c.Watch(ctx, keys, &WatchOptions{Initial: true, From: needed + 1, Progress: minProgress}) {
+		if err == nil && !change.Initial && len(change.Events) > 0 {
+			needed = change.Revision
+		}
+		if change.Revision >= written {
+			break
+		}
+	}
+	m.await(needed, nil)
 }
 
 // updateMirror keeps a mirror current until ctx ends or the cluster rejects a request, and returns that error.

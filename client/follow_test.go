@@ -90,6 +90,63 @@ func TestFollow(t *testing.T) {
 	}
 }
 
+// The next list has all writes of the loop body, however late their events are. The last write has revision 7.
+func TestFollowIncludesOwnWrites(t *testing.T) {
+	progress := `{"revision":7,"progress":true}`
+	for name, c := range map[string]struct {
+		delay       time.Duration // of each change in Follow's watch
+		changes     []string
+		second      member // a second watch
+		want        int64
+		wantWatches int
+	}{
+		"prompt events":            {time.Millisecond, []string{change(6, "x"), change(7, "x")}, down, 7, 1},
+		"late events":              {time.Second, []string{change(6, "x"), change(7, "x")}, streamsAndWaits(change(7, "x")), 7, 2},
+		"a write to another range": {time.Millisecond, []string{change(6, "x")}, streamsAndWaits(progress), 6, 2},
+		"both": {
+			time.Second, []string{change(5, "x"), change(6, "x")}, streamsAndWaits(change(6, "x"), progress), 6, 2,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				first := func(req *http.Request) (*http.Response, error) {
+					r, w := io.Pipe()
+					go func() {
+						for _, line := range c.changes {
+							sleep(req.Context(), c.delay)
+							fmt.Fprintln(w, line)
+						}
+						<-req.Context().Done()
+						w.Close()
+					}()
+					return &http.Response{StatusCode: 200, Body: r}, nil
+				}
+				watches := then(first, c.second)
+				cl, f := newFake(t, func(req *http.Request) (*http.Response, error) {
+					if req.Context().Err() != nil {
+						return frozen(req)
+					}
+					if req.URL.Path == "/v1/watch" {
+						return watches(req)
+					}
+					return responds(200, `{"revision":4}`)(req)
+				})
+				for list, err := range cl.Follow(t.Context(), Range{Prefix: "x"}) {
+					if err != nil || list.Revision > 4 {
+						if watches := len(f.asked()) - 2; list.Revision != c.want || watches != c.wantWatches {
+							t.Errorf("got revision %d and %v after %q, want %d", list.Revision, err, f.asked(), c.want)
+						}
+						return
+					}
+					if _, err := cl.Put(t.Context(), "x", nil, nil); err != nil {
+						t.Fatal(err)
+					}
+				}
+			})
+		})
+	}
+}
+
 // After its context has ended, Follow returns the error, even if changes are waiting.
 func TestFollowEndsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

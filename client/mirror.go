@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"pontoon/api"
 )
@@ -83,6 +84,25 @@ func (m *mirror) advance(revision int64) {
 	case m.changed <- struct{}{}:
 	default: // the next list will include this revision too
 	}
+}
+
+func (m *mirror) revision() int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.mu.revision
+}
+
+// await waits until the mirror has a revision or is no longer updated, and returns false after a timeout. It receives
+// from changed, so call take next.
+func (m *mirror) await(revision int64, timeout <-chan time.Time) bool {
+	for open := true; open && m.revision() < revision; {
+		select {
+		case _, open = <-m.changed:
+		case <-timeout:
+			return false
+		}
+	}
+	return true
 }
 
 // take returns a copy of the range, or false if nothing has changed since the last call.

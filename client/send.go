@@ -449,6 +449,9 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 	if resp.StatusCode/100 != 2 {
 		return readError(resp, body)
 	}
+	if !r.isRead() {
+		c.noteWrite(resp.Header)
+	}
 	return r.readResponse(resp.Header, body)
 }
 
