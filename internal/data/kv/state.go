@@ -54,6 +54,7 @@ type State struct {
 	lastPath      btree.PathHint // see getForUpdate
 	dataBefore    int64          // the result of Memory before the current command
 	tentative     bool           // the current command is certain to be undone, so the history ignores it
+	tokensChanged int64          // see TokensChanged
 
 	beforeDrop func(h history.History, to int64) // see BeforeDrop
 }
@@ -108,7 +109,11 @@ func (s *State) applyCommand(c *Command, index uint64) Result {
 	before := s.footprint(c)
 	s.dataBefore = s.Memory()
 	result := s.run(c, index)
-	result.Changed = s.footprint(c) != before
+	after := s.footprint(c)
+	result.Changed = after != before
+	if after.tokens != before.tokens {
+		s.tokensChanged = max(c.Wall, c.Advance.Wall)
+	}
 
 	s.leases.dropOrphans()
 	s.trimHistory()

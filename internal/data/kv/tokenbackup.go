@@ -97,6 +97,10 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 	}
 }
 
+// TokensChanged returns the wall-clock time of the latest command that has changed a token, a user or a role, in Unix
+// milliseconds. It is 0 if there was none since the state was read from a snapshot.
+func (s *State) TokensChanged() int64 { return s.tokensChanged }
+
 // restoreTokens creates the tokens of a backup whose names are not in use. They cannot be created one by one, because
 // the first one would lock out an anonymous sender.
 func (s *State) restoreTokens(c *Command, index uint64) Result {
