@@ -12,7 +12,8 @@ type Summary struct {
 	Keys, Leases, StoredResults int
 	Memory, PeakMemory          int64 // see kv.State.Memory and history.History.PeakData
 	History                     api.HistoryStatus
-	AwaitsRestore               bool
+	AwaitsRestore, AwaitsSkip   bool
+	TokensChanged               int64 // see kv.State.TokensChanged
 }
 
 func summarize(st *kv.State) Summary {
@@ -28,6 +29,8 @@ func summarize(st *kv.State) Summary {
 		Leases:        st.Leases(),
 		StoredResults: st.StoredResults(),
 		AwaitsRestore: st.AwaitsRestore(),
+		AwaitsSkip:    st.AwaitsSkip(),
+		TokensChanged: st.TokensChanged(),
 	}
 }
 

@@ -146,7 +146,10 @@ func (w *swap) convert() (*kv.State, error) {
 
 	own := w.source.Ballot
 	w.Log.Info("reading etcd's data", zap.Uint64("term", own.Term), zap.Uint64("index", own.Index))
-	data, err := w.source.Convert(filepath.Join(w.Disk.SnapshotDir(), "etcd.tmp"), ImportLimits(w.Cfg))
+	// Only the winner's data is used, and it reaches the disk in one step. So it may depend on this member's clock.
+	limits := ImportLimits(w.Cfg)
+	limits.Restored = own.Term <= 1 // etcd's first election begins term 2
+	data, err := w.source.Convert(filepath.Join(w.Disk.SnapshotDir(), "etcd.tmp"), limits)
 	if err != nil {
 		return nil, err
 	}

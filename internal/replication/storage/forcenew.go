@@ -74,14 +74,38 @@ func (l *Loaded) forcedCluster() (*Loaded, error) {
 	}
 
 	// The lost members may have acknowledged changes that this log does not contain, so their revisions are skipped.
+	revision, err := l.revisionAfterSkips()
+	if err != nil {
+		return nil, err
+	}
 	now := time.Now()
-	skip := kv.Skip(kv.SkipTo(l.State.Revision(), now))
+	skip := kv.Skip(kv.SkipTo(revision, now))
 	skip.Wall = now.UnixMilli() // the new history starts at this time
 	command := kv.AppendCommand(nil, &skip)
 	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, command)) // a batch that belongs to no member
 
 	next.Hard = &raftpb.HardState{Term: l.Hard.Term, Vote: l.Hard.Vote, Commit: new(next.Last())}
 	return next, nil
+}
+
+// revisionAfterSkips returns the snapshot's revision or, if it is higher, one that the log skips to.
+func (l *Loaded) revisionAfterSkips() (int64, error) {
+	revision := l.State.Revision()
+	var batch kv.Batch
+	for _, e := range l.Entries {
+		if e.GetType() != raftpb.EntryNormal || len(e.GetData()) == 0 {
+			continue
+		}
+		if err := kv.DecodeBatch(e.GetData(), &batch); err != nil {
+			return 0, err
+		}
+		for i := range batch.Commands {
+			if c := &batch.Commands[i]; c.Op == kv.OpBumpRevision {
+				revision = max(revision, c.Revision)
+			}
+		}
+	}
+	return revision, nil
 }
 
 // withoutOwnRemoval returns a copy of l in which this member's removal is replaced by an empty

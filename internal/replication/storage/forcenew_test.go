@@ -122,6 +122,22 @@ func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 	}
 }
 
+// A restore may have skipped far beyond the clock since the snapshot.
+func TestForceNewClusterAfterSkip(t *testing.T) {
+	const skipped = int64(1) << 55
+	dir, _ := writeLagging(t, 4, false)
+	d := openTestDir(t, dir)
+	defer d.mustClose(t)
+	loaded := d.mustLoad(t)
+	loaded.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, new(kv.Skip(skipped)))))
+	next, err := loaded.forcedCluster()
+	must(t, err)
+	disktest.Apply(t, next.State, next.Entries[len(next.Entries)-1])
+	if got := next.State.Revision(); got < skipped+kv.SpareRevisions {
+		t.Errorf("the recovery skips to %d, want well beyond %d", got, skipped)
+	}
+}
+
 // A new cluster can be forced repeatedly, also from a learner.
 func TestForceNewClusterTwice(t *testing.T) {
 	dir, old := writeLagging(t, 20, true)
