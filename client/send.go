@@ -53,6 +53,7 @@ type request struct {
 	repeatable          bool          // a retry does no harm
 	finalCode           api.Code      // an error with this code is the result, even if it is temporary
 	long                bool          // an attempt may take longAttemptTimeout, even beyond Options.Timeout
+	held                time.Duration // how long the member may delay its response on purpose, beyond Options.Timeout
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
 	maxTimeout          time.Duration // maximum time for a retryable attempt; the default is maxAttemptTimeout
 	maxPause            time.Duration // maximum time between attempts; the default is maxRetryDelay
@@ -353,7 +354,7 @@ func (r *request) attemptTimeout(left time.Duration) time.Duration {
 	case r.repeatable:
 		return min(left, max(left/3, minAttemptTimeout, r.minTimeout), cmp.Or(r.maxTimeout, maxAttemptTimeout))
 	}
-	return left
+	return left + r.held
 }
 
 // findAvailableMember makes the next request go to a member that has just served a read. It is for
