@@ -130,7 +130,7 @@ type Deleted struct {
 type Imported struct {
 	Put      int64 `json:"put"`
 	Deleted  int64 `json:"deleted"` // existing keys that were deleted
-	Skipped  int64 `json:"skipped"` // lines that had expired; with mode=create also keys that existed
+	Skipped  int64 `json:"skipped"` // lines that had expired; also keys that existed, if the line may not replace them
 	Revision int64 `json:"revision"`
 
 	// Kept is the number of keys that an undo has not reverted, because they had changed again.

@@ -2,6 +2,7 @@ package frontend
 
 import (
 	"errors"
+	"time"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend/access"
@@ -33,6 +34,19 @@ func (r *Request) CheckOpen() error {
 		return err
 	}
 	return errs.AwaitingRestore
+}
+
+// writersFirst is how long lists wait after a cluster has opened. The registrations in a backup have expired, so a
+// reader that returned together with the services would find almost none of them. Services need about 2 s to register
+// again.
+const writersFirst = 4 * time.Second
+
+// ListDelay returns how long a request for a range of keys must wait because the cluster has just opened.
+func (r *Request) ListDelay() time.Duration {
+	if r.Access.LastClosed == nil || r.Access.LastClosed() == nil {
+		return 0
+	}
+	return max(writersFirst-time.Since(*r.Access.LastClosed()), 0)
 }
 
 // authorizeWhileClosed is Authorize for the calls that a closed cluster serves. It does not reject an unknown token,

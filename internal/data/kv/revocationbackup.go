@@ -24,6 +24,12 @@ func SavedRevocation(name string, wall int64) SavedToken {
 // IsRevocation reports whether t is a result of SavedRevocation.
 func (t *SavedToken) IsRevocation() bool { return t.TTL != 0 && t.Expires == 0 && t.Revoked != 0 }
 
+// RevokedUntil returns the wall-clock time up to which the certificates for a name are invalid, or 0.
+func (s *State) RevokedUntil(name string) int64 {
+	wall, _ := s.tokens.revoked.byName.Get(name)
+	return wall
+}
+
 // saveRevocations calls add for each revoked name that is not in use.
 func (ts *tokens) saveRevocations(add func(SavedToken)) {
 	for name, wall := range ts.revoked.byName.Scan {

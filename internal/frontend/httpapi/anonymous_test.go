@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"pontoon/internal/data/kv"
 )
@@ -222,20 +223,21 @@ func TestRestoreDropsUncheckedPasswords(t *testing.T) {
 // it only in that case, also in a cluster that awaits the restore.
 func TestRestoreKeepsPasswordsThatASecretAccepts(t *testing.T) {
 	for _, row := range []struct{ hadSecret, awaited bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
-		source := newTokenStore(t, row.hadSecret)
-		source.changeAuth(kv.AuthChange{Op: kv.AddUser, User: "u", Salt: "salt", Hash: [32]byte{1}, Bcrypt: "hash"})
-		source.do(put("k", "v"))
-		backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
+		synctest.Test(t, func(t *testing.T) {
+			source := newTokenStore(t, row.hadSecret)
+			source.changeAuth(kv.AuthChange{Op: kv.AddUser, User: "u", Salt: "salt", Hash: [32]byte{1}, Bcrypt: "hash"})
+			source.do(put("k", "v"))
+			backup := source.as(t, "root", 200, "GET /v1/kv?tokens", "")
 
-		s := newTokenStore(t, true)
-		if row.awaited {
-			s.State = kv.NewClosedState()
-			s.access.MayBeClosed = s.AwaitsRestore
-		}
-		result := s.as(t, "root", 200, "POST /v1/kv?restore&tokens", backup)
-		user, exists := s.Token("u")
-		if !exists || (user.Bcrypt != "") != row.hadSecret {
-			t.Errorf("%+v: the restore returned %s and created %+v", row, result, user)
-		}
+			s := newTokenStore(t, true)
+			if row.awaited {
+				s = newClosedStore(t)
+			}
+			result := s.as(t, "root", 200, "POST /v1/kv?restore&tokens", backup)
+			user, exists := s.Token("u")
+			if !exists || (user.Bcrypt != "") != row.hadSecret {
+				t.Errorf("%+v: the restore returned %s and created %+v", row, result, user)
+			}
+		})
 	}
 }

@@ -2,9 +2,11 @@ package httpapi
 
 import (
 	"errors"
+	"fmt"
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 )
@@ -22,7 +24,36 @@ func (c *Call) checkOpen() error {
 		c.opensCluster = true
 		return nil
 	}
+	if err == nil && c.readsRange() {
+		return c.pause(c.req.ListDelay(), "services are registering again after a restore")
+	}
 	return err
+}
+
+// readsRange reports whether the call is a list or a watch. A request for the first key of the store does not count,
+// because clients send it to learn whether the cluster is open.
+func (c *Call) readsRange() bool {
+	isList := c.route.path == "/v1/kv" && !c.mutates()
+	isProbe := c.opt.limit == 1 && !c.opt.has(optSpan)
+	return (isList && !isProbe) || c.route.path == "/v1/watch"
+}
+
+// pause delays a request. The delay counts only against a timeout that the client has chosen.
+func (c *Call) pause(d time.Duration, why string) error {
+	if d <= 0 {
+		return nil
+	}
+	if !c.opt.has(optTimeout) {
+		c.req.Deadline = c.req.Deadline.Add(d)
+	}
+	if time.Until(c.req.Deadline) <= d || wait.Sleep(c.req.Context, d) != nil {
+		return &errs.Error{
+			Err:    errs.Outdated,
+			Detail: fmt.Sprintf("the request must wait for %v, because %s", d.Round(time.Millisecond), why),
+			Hint:   "retry after that time, or raise the timeout",
+		}
+	}
+	return nil
 }
 
 // usesData reports whether the response depends on the keys, leases or tokens.
@@ -78,6 +109,10 @@ func (im *importer) finishRestore() error {
 				"to serve the keys to everyone, add allow_anonymous=true")
 	}
 
+	if err := c.pause(im.untilSafeToOpen(), "clients may still hold locks of the lost cluster"); err != nil {
+		return err
+	}
+	command.Wall = time.Now().UnixMilli()
 	if _, err := im.propose(command); err != nil {
 		return im.stopped(im.lines.LineNumber(), err)
 	}
@@ -85,6 +120,22 @@ func (im *importer) finishRestore() error {
 		im.done.Tokens = &im.tokens
 	}
 	return nil
+}
+
+// A restore waits for the longest TTL in the backup that does not exceed maxLockWait. A lock may be newer than the
+// backup, so the restore waits at least for the default TTL of pontoon lock.
+const (
+	minLockWait = 10 * time.Second
+	maxLockWait = time.Minute
+)
+
+// untilSafeToOpen returns how long the cluster must stay closed. The lost cluster ended before this member started, so
+// a TTL later, its clients have given up their locks. A fast restore must also wait until the counter of kv.SkipTo has
+// caught up with its revisions.
+func (im *importer) untilSafeToOpen() time.Duration {
+	locksEnd := im.c.api.started.Add(max(im.lockTTL, minLockWait))
+	caughtUp := im.began.Add(time.Duration(im.done.Put) * kv.RevisionInterval)
+	return max(time.Until(locksEnd), time.Until(caughtUp))
 }
 
 func staysClosed(why, hint string) error {

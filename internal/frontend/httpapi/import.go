@@ -42,8 +42,12 @@ type importer struct {
 	series    uint64 // see kv.Command.Series and kv.Command.Restore
 	chunk     importChunk
 	done      api.Imported
-	floor     int64 // with restore=true: what bumpFloor has reserved so far
-	protected bool  // a protected entry has been read (see anonymous.go)
+	protected bool // a protected entry has been read (see anonymous.go)
+
+	// The remaining fields are for a restore.
+	began   time.Time     // when it first skipped revisions
+	floor   int64         // what bumpFloor has reserved so far
+	lockTTL time.Duration // the longest TTL so far that does not exceed maxLockWait
 
 	saved      []kv.SavedToken    // the tokens to restore
 	savedBytes int                // of all tokens in the backup
@@ -116,9 +120,6 @@ func (im *importer) readFrom(src io.Reader) {
 func (im *importer) inSlot(run func() error) error {
 	return im.c.req.InSlot(func() error {
 		if err := im.withRevision(run); err != nil {
-			return err
-		}
-		if err := im.restoreRevocations(); err != nil {
 			return err
 		}
 		im.dropUncheckedPasswords()
@@ -276,6 +277,9 @@ func (im *importer) add(e *backupfile.Line) {
 
 	if !e.Delete {
 		chunk.puts++
+		if e.FullTTL <= maxLockWait {
+			im.lockTTL = max(im.lockTTL, e.FullTTL)
+		}
 		if e.Expired {
 			return
 		}
@@ -287,7 +291,8 @@ func (im *importer) add(e *backupfile.Line) {
 	}
 
 	chunk.bytes += entrySize(e)
-	chunk.ops = append(chunk.ops, importOp(e, im.c.opt.create))
+	mayBeHeld := im.restore && e.Leased() // a new lease or an old value would end a running lock or registration
+	chunk.ops = append(chunk.ops, importOp(e, im.c.opt.create || mayBeHeld))
 }
 
 // flush proposes the chunk and starts the next one.
@@ -295,7 +300,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	chunk := &im.chunk
 	looksLikeBackup := len(chunk.ops) > 0 || im.lines.Totals().End
 	if im.restore && looksLikeBackup {
-		if err := im.bumpFloor(); err != nil {
+		if err := im.prepareChunk(); err != nil {
 			return im.failed(err)
 		}
 	}
@@ -338,9 +343,10 @@ func (im *importer) propose(command kv.Command) (kv.Result, error) {
 }
 
 // failed returns the error if a chunk was not applied, or may not have been. An import in one piece fails as a whole,
-// so no line is named, unless it is a restore that has already discarded the history.
+// so no line is named, unless it is a restore that has already discarded the history. So does a refused restore.
 func (im *importer) failed(err error) error {
-	if !im.streaming && !im.hasChangedStore() {
+	asWhole := !im.streaming || errors.Is(err, errRevocation)
+	if asWhole && !im.hasChangedStore() {
 		return err
 	}
 	first := cmp.Or(im.chunk.first, im.lines.LineNumber()) // no chunk has the trailer

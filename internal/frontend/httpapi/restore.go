@@ -10,31 +10,42 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// A restore is an import that reads a backup. It differs from other imports in three ways:
+// A restore is an import that reads a backup. It differs from other imports in these ways:
 //
 //   - It accepts every entry that a store can contain, whichever API created it and whatever the limits of the members
 //     were. backupfile.Verify uses the same code, so a verified backup can be restored.
 //   - It skips the revisions and lease IDs that clients may have seen after the backup (see kv.SkipTo).
+//   - It records the backup's revocations before it writes a key (see revocations.go).
+//   - It does not replace an existing key with one that has a TTL.
 //   - It creates the backup's tokens, with one command, after the trailer has been verified and all keys have been
 //     written. So a restore that fails leaves no tokens behind, and does not lock out the client that must repeat it.
 //
 // A restore that failed can be repeated from the start. It writes the same entries again.
 
-// bumpFloor makes new revisions and lease IDs higher than any that clients may have seen. It skips more than
-// necessary, so that it has nothing to do for later chunks with slightly higher revisions.
-func (im *importer) bumpFloor() error {
-	needed := min(im.lines.Totals().Revision+kv.SpareRevisions, kv.MaxRevision)
-	if needed <= im.floor {
-		return nil
-	}
-
+// prepareChunk does what must precede the keys that have been read so far.
+func (im *importer) prepareChunk() error {
 	if im.floor == 0 && im.c.opensCluster {
 		if err := im.beginRestore(); err != nil {
 			return err
 		}
 	}
+	if err := im.restoreRevocations(); err != nil {
+		return err
+	}
+	return im.bumpFloor()
+}
 
-	floor := kv.SkipTo(needed, time.Now())
+// bumpFloor makes new revisions and lease IDs higher than any that clients may have seen. Unless the backup is ahead of
+// the clock, it has nothing to do for later chunks.
+func (im *importer) bumpFloor() error {
+	if im.floor == 0 {
+		im.began = time.Now()
+	}
+	floor := kv.SkipTo(im.lines.Totals().Revision, im.began)
+	if floor <= im.floor {
+		return nil
+	}
+
 	res, err := im.propose(kv.Skip(floor))
 	if err != nil {
 		return err

@@ -2,15 +2,18 @@ package httpapi
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
-	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 )
 
 // A restore keeps the certificates revoked that were revoked in the backup's cluster. It does so even if it restores no
-// tokens, because the operator is then likely to create new ones with the same names.
+// tokens, because the operator is then likely to create new ones with the same names. A backup has its tokens before
+// its keys, so a restore that cannot record a revocation fails before it has written a key.
 
 const (
 	maxChunkRevocations = 1_000
@@ -42,36 +45,60 @@ func (im *importer) addRevocation(t *kv.SavedToken, expired bool) error {
 	return im.c.reserveBody(revocationBytes + len(t.Name))
 }
 
-// restoreRevocations records the revocations, and reports those that it cannot record as omitted. It must precede
-// restoreTokens, which can lock out the client.
+// errRevocation is the cause of the errors from cannotRevoke.
+var errRevocation = &errs.Error{Err: errs.Precondition}
+
+func cannotRevoke(r revocation, why, hint string) error {
+	detail := fmt.Sprintf("cannot restore the backup: it revokes certificates of the token %q, but %s", r.name, why)
+	return &errs.Error{Err: errRevocation, Detail: detail, Hint: hint}
+}
+
+// restoreRevocations records the revocations that have been read since its last call.
 func (im *importer) restoreRevocations() error {
-	var pending []revocation
-	for _, r := range im.revocations {
-		existing, inUse := im.c.api.backend.Token(r.name)
-		switch {
-		case !inUse || !im.c.req.Token.Rights.Tokens: // other clients must not learn which tokens exist
-			pending = append(pending, r)
-		case existing.Revoked < r.revoked:
-			im.omitRevocation(r, "the name is in use; to revoke them, delete the token and create it again")
+	if err := im.dropRecordedRevocations(); err != nil {
+		return err
+	}
+	for chunk := range slices.Chunk(im.revocations, maxChunkRevocations) {
+		switch err := im.proposeRevocations(chunk); {
+		case errors.Is(err, errs.Unsupported), errors.Is(err, errs.NewCluster):
+			return cannotRevoke(chunk[0], "the cluster has not reached feature level 3",
+				"repeat the restore when all members are running and upgraded")
+		case errors.Is(err, errs.Forbidden):
+			return cannotRevoke(chunk[0], "the token "+im.c.req.Token.Name+" may not restore tokens",
+				"restore the backup with all rights, or select keys with pontoon restore --prefix")
+		case err != nil:
+			return err
 		}
 	}
 
-	for len(pending) > 0 {
-		chunk := pending[:min(len(pending), maxChunkRevocations)]
-		switch err := im.proposeRevocations(chunk); {
-		case errors.Is(err, errs.Unsupported), errors.Is(err, errs.NewCluster):
-			im.omitRevocations(pending, "the cluster has not reached feature level 3; "+
-				"do not use these names again, or repeat the restore when all members are running and upgraded")
-			return nil
-		case errors.Is(err, errs.Forbidden):
-			im.omitRevocations(pending, "the token "+im.c.req.Token.Name+" may not restore tokens")
-			return nil
-		case err != nil:
-			return im.stopped(im.lines.LineNumber(), err)
+	// The command skips names that are in use. Checking afterward also finds a token that was created meanwhile.
+	for _, r := range im.revocations {
+		if existing, inUse := im.c.api.backend.Token(r.name); inUse && existing.Revoked < r.revoked {
+			return cannotRevoke(r, "they would be valid for this cluster's token with that name",
+				"delete that token and create it again, which revokes all its certificates; then repeat the restore")
 		}
-		pending = pending[len(chunk):]
 	}
+	im.revocations = nil
 	return nil
+}
+
+// dropRecordedRevocations forgets the revocations that the cluster already has, as is usual for its own backups.
+func (im *importer) dropRecordedRevocations() error {
+	if len(im.revocations) == 0 {
+		return nil
+	}
+	im.renewDeadline()
+	ctx, cancel := im.c.req.WithDeadline()
+	defer cancel()
+	return im.c.api.backend.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+		im.revocations = slices.DeleteFunc(im.revocations, func(r revocation) bool {
+			if _, inUse := v.State().Token(r.name); inUse {
+				r.expired = 0 // its TTL has been restarted, or it is another token
+			}
+			return v.State().RevokedUntil(r.name) >= max(r.revoked, r.expired)
+		})
+		return nil
+	})
 }
 
 // proposeRevocations records revocations with one command.
@@ -86,22 +113,4 @@ func (im *importer) proposeRevocations(chunk []revocation) error {
 			return err
 		}
 	}
-}
-
-// omitRevocations reports revocations as omitted, except those that are part of a token that is to be restored.
-func (im *importer) omitRevocations(omitted []revocation, why string) {
-	isToken := map[string]bool{}
-	for _, name := range im.tokens.Names {
-		isToken[name] = true
-	}
-	for _, r := range omitted {
-		if !isToken[r.name] {
-			im.omitRevocation(r, why)
-		}
-	}
-}
-
-func (im *importer) omitRevocation(r revocation, why string) {
-	reason := "the revocation of earlier certificates, because " + why
-	im.tokens.Omitted = append(im.tokens.Omitted, api.OmittedToken{Name: r.name, Reason: reason})
 }

@@ -48,26 +48,46 @@ func TestRestoreKeepsRevocations(t *testing.T) {
 		secret    bool
 		before    []kv.Token
 		by, query string
-		want      int64
-		omitted   string // part of the reason
+		refusal   string // part of the error
 	}{
-		"new cluster":     {true, nil, "root", "", revokedAt, ""},
-		"anonymous":       {false, nil, "", "&allow_anonymous", revokedAt, ""},
-		"in one piece":    {true, nil, "root", "&atomic", revokedAt, ""},
-		"declined tokens": {true, nil, "root", "&tokens=false", revokedAt, ""},
-		"skipped tokens":  {true, []kv.Token{appToken}, "root", "", revokedAt, ""},
-		"name in use":     {true, []kv.Token{{Name: "web"}}, "root", "", 0, "delete the token and create it again"},
-		"no right":        {true, []kv.Token{writerToken}, "writer", "", 0, "certificates, because the token writer may not"},
+		"new cluster":     {true, nil, "root", "", ""},
+		"anonymous":       {false, nil, "", "&allow_anonymous", ""},
+		"in one piece":    {true, nil, "root", "&atomic", ""},
+		"declined tokens": {true, nil, "root", "&tokens=false", ""},
+		"skipped tokens":  {true, []kv.Token{appToken}, "root", "", ""},
+		"name in use":     {true, []kv.Token{{Name: "web"}}, "root", "", "delete that token and create it again"},
+		"no right":        {true, []kv.Token{writerToken}, "writer", "", "the token writer may not"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTokenStore(t, row.secret, row.before...)
-			got := s.as(t, row.by, 200, "POST /v1/kv?restore"+row.query, backup)
-			if strings.Contains(got, `"web"`) != (row.omitted != "") || !strings.Contains(got, row.omitted) {
-				t.Errorf("the restore returned %s, want web to be omitted for the reason %q", got, row.omitted)
+			if row.refusal != "" {
+				s.wantRefusal(t, row.by, backup, row.refusal)
+				return
 			}
-			s.wantRevoked(t, "web", row.want)
+			s.as(t, row.by, 200, "POST /v1/kv?restore"+row.query, backup)
+			s.wantRevoked(t, "web", revokedAt)
 		})
 	}
+}
+
+// wantRefusal checks that a restore fails with this text, before it has changed the keys or the history.
+func (s *tokenStore) wantRefusal(t *testing.T, by, backup, text string) {
+	t.Helper()
+	before := s.State.Revision()
+	got := s.as(t, by, 412, "POST /v1/kv?restore", backup)
+	if !strings.Contains(got, text) || s.State.Revision() != before {
+		t.Errorf("the restore returned %s at revision %d, want %q at %d", got, s.State.Revision(), text, before)
+	}
+}
+
+// A cluster's own backup has no revocation that the cluster lacks, so restoring it needs no further right.
+func TestRestoreOfRecordedRevocations(t *testing.T) {
+	s := newTokenStore(t, true, writerToken, kv.Token{Name: "web"}, kv.Token{Name: "old"})
+	for _, name := range []string{"web", "old"} {
+		s.do(kv.Command{Op: kv.OpDeleteToken, Key: name, Wall: revokedAt, Revised: true})
+	}
+	s.wantRevoked(t, "web", revokedAt)
+	s.as(t, "writer", 200, "POST /v1/kv?restore", backupWithDeleted(t, "web", "old"))
 }
 
 // Revocations survive any number of restores, however many commands they need. A user may have been called root.
@@ -114,7 +134,7 @@ func (b belowLevel3) Propose(ctx context.Context, c *kv.Command) (kv.Result, err
 	return b.referenceBackend.Propose(ctx, c)
 }
 
-// A cluster that cannot record revocations still gets the keys and the tokens, and the response says what is missing.
+// A cluster that cannot record revocations refuses the restore.
 func TestRestoreRevocationsBelowLevel3(t *testing.T) {
 	for _, row := range []struct {
 		err   error
@@ -131,10 +151,11 @@ func TestRestoreRevocationsBelowLevel3(t *testing.T) {
 			registry := prometheus.NewRegistry()
 			s.Handler = New(cluster, testHandlers, testLimits(), s.access, NewMetrics(registry, s.access), registry, zap.NewNop())
 
-			got := s.as(t, "root", 200, "POST /v1/kv?restore", backupWithDeleted(t, "web"))
-			if warns := strings.Contains(got, "feature level 3"); warns != (row.want == 0) {
-				t.Errorf("with %q for %v, the restore returned %s", row.err, row.lasts, got)
+			if row.want == 0 {
+				s.wantRefusal(t, "root", backupWithDeleted(t, "web"), "feature level 3")
+				return
 			}
+			s.as(t, "root", 200, "POST /v1/kv?restore", backupWithDeleted(t, "web"))
 			s.as(t, "admin", 200, "GET /v1/kv/a", "")
 			s.wantRevoked(t, "web", row.want)
 		})

@@ -1,0 +1,99 @@
+package httpapi
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+func newClosedStore(t *testing.T) *tokenStore {
+	s := newTokenStore(t, true)
+	s.State = kv.NewClosedState()
+	s.access.MayBeClosed = s.AwaitsRestore
+	return s
+}
+
+// expiredLocks returns a backup with an expired key for each TTL.
+func expiredLocks(ttls ...string) string {
+	var b strings.Builder
+	for _, ttl := range ttls {
+		fmt.Fprintf(&b, `{"key":%q,"value":"","ttl":%[1]q,"lease":"1","expires":"1999-01-01T00:00:00Z"}`+"\n", ttl)
+	}
+	return b.String() + fmt.Sprintf(`{"end":true,"items":%d,"revision":9}`, len(ttls))
+}
+
+func TestRestoreWaitsForLocks(t *testing.T) {
+	for _, row := range []struct {
+		ttls           []string
+		query          string
+		running, opens time.Duration // since the member's start
+	}{
+		{nil, "", 0, 10 * time.Second},
+		{[]string{"45s", "5s", "1h"}, "", 5 * time.Second, 45 * time.Second},
+		{[]string{"1m"}, "&atomic", 0, time.Minute},
+		{[]string{"1m"}, "&timeout=1s", 2 * time.Minute, 2 * time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			started := time.Now()
+			s := newClosedStore(t)
+			time.Sleep(row.running)
+			s.as(t, "root", 200, "POST /v1/kv?restore"+row.query, expiredLocks(row.ttls...))
+			if got := time.Since(started); got != row.opens || s.AwaitsRestore() || s.State.Len() != 0 {
+				t.Errorf("%+v: after %v, closed is %t, with %d keys", row, got, s.AwaitsRestore(), s.State.Len())
+			}
+		})
+	}
+}
+
+func TestRestoreWithShortTimeoutSaysWhyItMustWait(t *testing.T) {
+	s := newClosedStore(t)
+	got := s.as(t, "root", 503, "POST /v1/kv?restore&timeout=5s", expiredLocks("45s"))
+	if !strings.Contains(got, "locks of the lost cluster") || !s.AwaitsRestore() {
+		t.Errorf("the restore returned %s, and closed is %t", got, s.AwaitsRestore())
+	}
+}
+
+// However fast a restore is, the cluster does not open with a revision that a later restore would fall behind.
+func TestRestoreDoesNotPassTheClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC))) // a bubble starts in 2000
+		backup := strings.Repeat(`{"key":"k","value":""}`+"\n", 3000) + `{"end":true,"items":3000,"revision":9}`
+		for range 3 {
+			s := newClosedStore(t)
+			time.Sleep(time.Minute)
+			s.as(t, "root", 200, "POST /v1/kv?restore", backup)
+			if got, most := s.State.Revision(), kv.SkipTo(1, time.Now()); got > most {
+				t.Fatalf("the revision is %d ahead of the clock", got-most)
+			}
+			backup = s.as(t, "root", 200, "GET /v1/kv", "")
+		}
+	})
+}
+
+func TestListsWaitForWriters(t *testing.T) {
+	for call, want := range map[string]time.Duration{
+		"GET /v1/kv?prefix=web/":  3 * time.Second,
+		"GET /v1/kv?limit=1":      0,
+		"GET /v1/kv/k":            0,
+		"POST /v1/kv":             0,
+		"DELETE /v1/kv?prefix=no": 0,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newTokenStore(t, true)
+			s.do(put("k", "v"))
+			began := time.Now()
+			s.access.LastClosed = func() *time.Time { return new(began.Add(-time.Second)) }
+			method, target, _ := strings.Cut(call, " ")
+			if a := ask(t, s, method, target, "", "Authorization: Bearer ptn_root_s"); a.Status != 200 {
+				t.Errorf("%s returned %d: %s", call, a.Status, a.Body)
+			}
+			if got := time.Since(began); got != want {
+				t.Errorf("%s took %v, want %v", call, got, want)
+			}
+		})
+	}
+}
