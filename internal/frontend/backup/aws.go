@@ -66,13 +66,12 @@ func loadAWSConfig(ctx context.Context) (aws.Config, error) {
 		cmp.Or(env.SharedCredentialsFile, awsconfig.DefaultSharedCredentialsFilename()),
 	}
 	for i, name := range files {
-		files[i], err = cleanProfiles(name)
-		if files[i] != name {
-			defer os.Remove(files[i])
-		}
+		cleaned, release, err := cleanProfiles(name)
 		if err != nil {
 			return aws.Config{}, fmt.Errorf("%s: %w", name, err)
 		}
+		defer release()
+		files[i] = cleaned
 	}
 	options := []func(*awsconfig.LoadOptions) error{
 		awsconfig.WithSharedConfigFiles(files[:1]),
@@ -115,15 +114,18 @@ func sourceOf[T awsconfig.EnvConfig | awsconfig.SharedConfig](sources []any) (se
 
 // cleanProfiles returns name or, if that file has a byte order mark or unused settings, the name of a private copy
 // without them. The SDK reads profiles only from files, and would silently skip the first profile after such a mark.
-func cleanProfiles(name string) (string, error) {
+func cleanProfiles(name string) (_ string, release func(), _ error) {
 	saved, _ := os.ReadFile(name) // as in the SDK, a file that cannot be read counts as empty
 	text, err := textfile.Decode(saved)
 	text = unusedLine.ReplaceAll(text, nil)
 	if err != nil || bytes.Equal(text, saved) {
-		return name, err
+		return name, func() {}, err
+	}
+	if inMemory, release, err := memoryFile(text); err == nil { // a container may have no temporary directory
+		return inMemory, release, nil
 	}
 	decoded := filepath.Join(os.TempDir(), "pontoon-profiles-"+rand.Text())
-	return decoded, os.WriteFile(decoded, text, 0o600)
+	return decoded, func() { os.Remove(decoded) }, os.WriteFile(decoded, text, 0o600)
 }
 
 // decodeCABundle allows AWS_CA_BUNDLE to have a byte order mark, after which the SDK would skip a certificate.
