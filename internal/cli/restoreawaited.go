@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"sync"
+	"time"
 
 	"pontoon/api"
 	"pontoon/client"
@@ -25,11 +26,20 @@ func (c *call) askIfAwaited() func() (bool, error) {
 var errNeedsWholeRestore = errors.New("the cluster is waiting for a whole restore; omit --prefix and --match, " +
 	"or first open the cluster with pontoon restore --empty")
 
+// explainLockWait says why a restore is slow, unless the timer is stopped soon.
+func (c *call) explainLockWait() *time.Timer {
+	return time.AfterFunc(2*time.Second, func() {
+		c.PrintErrln("clients may still hold locks of the lost cluster, " +
+			"so the new one waits until 10 to 60 s after its start, depending on their TTLs")
+	})
+}
+
 // openCluster restores the backup into a closed cluster. No client has written anything, so there is nothing to confirm.
 func (r *restore) openCluster() error {
 	if r.flags.dryRun {
 		return r.report(r.source.End, restoreTitle(r.source)+": the cluster is waiting for a restore, and would open with it\n")
 	}
+	defer r.explainLockWait().Stop()
 	return r.writeAll()
 }
 
@@ -39,6 +49,7 @@ func (c *call) restoreEmpty() error {
 	if _, err := c.AwaitsRestore(c.Context()); err != nil { // unlike Restore, it waits for a member
 		return err
 	}
+	defer c.explainLockWait().Stop()
 	done, err := c.Restore(c.Context(), bytes.NewReader(empty), &client.RestoreOptions{Awaited: true})
 	if err != nil {
 		return err

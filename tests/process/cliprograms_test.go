@@ -110,7 +110,7 @@ func TestCommandsWithPrograms(t *testing.T) {
 	run(0, regexp.QuoteMeta(backup[:20])+".*", "backup", "stdout")
 	run(0, regexp.QuoteMeta(backup[:20])+".*", "register", "hosts/a", "up", "--",
 		"sh", "-c", `"$0" backup stdout > redirected; cat redirected`, self)
-	run(0, `\d+ keys restored(, 1 had expired)?; .*`, "register", "hosts/a", "up", "--",
+	run(0, `\d+ keys restored(, 1 had expired( or still existed)?)?; .*`, "register", "hosts/a", "up", "--",
 		"sh", "-c", `cat all.ndjson | "$0" restore stdin --yes 2> plan`, self)
 
 	losing.WantExit(1)

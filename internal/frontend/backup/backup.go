@@ -6,6 +6,7 @@
 //
 // An older backup is deleted when the new one is on disk and has been verified (retention.go), or when the member needs
 // the space (space.go). Members and clusters can share a directory, because each deletes only its own files.
+// Between these regular backups, extra ones follow the changes (extra.go).
 //
 // Clocks can be wrong, so they determine only when the first backup after a start is due, and which backups are kept in
 // addition to the newest ones. The number in the file name determines which backups are the newest (list.go).
@@ -57,10 +58,11 @@ type Schedule struct {
 	Disk  Disk
 	Log   *zap.Logger
 
-	local    atomic.Bool // Dir is on Disk
-	status   wait.Value[api.BackupStatus]
-	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
-	failures atomic.Int64
+	local     atomic.Bool // Dir is on Disk
+	status    wait.Value[api.BackupStatus]
+	last      atomic.Pointer[time.Time] // see Last; nil if there is no backup
+	lastExtra wait.Value[api.Backup]    // the cluster's newest extra backup in Dir, if any
+	failures  atomic.Int64
 
 	// See space.go.
 	measured   []file                  // the backups that Usage has counted
@@ -85,6 +87,8 @@ type Schedule struct {
 	// Run also owns these.
 	writes backoff // after a backup that wrote data and then failed
 	checks backoff // after a check that has read an unusable backup
+	listed []file  // the cluster's backups at the last check; nil if that has failed
+	extras extras
 }
 
 // backoff is the pause after a failed attempt that has read or written a backup.
@@ -99,7 +103,7 @@ func (b *backoff) fail(every time.Duration) {
 	b.until = time.Now().Add(b.pause)
 }
 
-// Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
+// Last returns when the newest regular backup was started, or Unix time 0 if there is none. If this process wrote the
 // backup, later changes of the clock are taken into account.
 func (s *Schedule) Last() time.Time {
 	began := s.last.Load()
@@ -117,6 +121,9 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 // newest one is unusable.
 func (s *Schedule) Status() *api.BackupStatus {
 	status := s.status.Load()
+	if extra := s.lastExtra.Load(); extra.Time.After(status.Latest.Time) {
+		status.Latest = extra
+	}
 	status.Dir = s.Dir
 	status.Local = s.local.Load()
 	status.Shortened = s.shortened.Load()
@@ -135,7 +142,9 @@ func (s *Schedule) Run(ctx context.Context) {
 		watchdog.Reset(s.Every + hangTime)
 		untilDue := s.check(ctx, time.Since(started))
 		if left := max(untilDue, time.Until(pausedUntil), time.Until(s.writes.until)); left > 0 {
-			wait.Sleep(ctx, min(left, interval))
+			next := time.Now().Add(min(left, interval))
+			untilExtra := s.followChanges(ctx)
+			wait.Sleep(ctx, min(time.Until(next), untilExtra))
 			continue
 		}
 
@@ -151,6 +160,7 @@ func (s *Schedule) Run(ctx context.Context) {
 
 // check is like untilDue, but does not read unusable backups again during the pause.
 func (s *Schedule) check(ctx context.Context, running time.Duration) time.Duration {
+	s.listed = nil
 	if time.Now().Before(s.checks.until) {
 		return 0
 	}
@@ -191,7 +201,8 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 		}
 	}
 
-	own := filter(inDir, func(f file) bool { return s.isOwn(f) && !slices.Contains(s.superseded, f.Name) })
+	s.listed = filter(inDir, s.isOfCluster)
+	own := filter(inDir, func(f file) bool { return s.isOwn(f) && f.isRegular() && !slices.Contains(s.superseded, f.Name) })
 	var newest *file
 	var unusable, wrongClock bool
 	s.damaged = map[string]bool{}
@@ -249,8 +260,13 @@ func (s *Schedule) publish(newest *file, inDir []file) {
 		status.Latest = newest.Backup
 		status.Latest.Time = newest.Time.UTC().Truncate(time.Second) // as in its name
 	}
+	var extra api.Backup
+	for _, f := range filter(usable, file.isExtra) {
+		extra = f.Backup
+	}
 	s.status.Store(status)
 	s.last.Store(last)
+	s.lastExtra.Store(extra)
 }
 
 // hasDoubled reports whether the store has at least twice as many keys as any of its backups. The next backup is then
@@ -364,7 +380,8 @@ func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
 // it does neither, and returns ErrEmpty.
 func (s *Schedule) runOnce(ctx context.Context) error {
 	err := s.catchUp(ctx)
-	if data := s.Store.Summary(); data.Keys == 0 || data.AwaitsRestore { // also after an error, because there is nothing to lose
+	data := s.Store.Summary()
+	if data.Keys == 0 || data.AwaitsRestore { // also after an error, because there is nothing to lose
 		return ErrEmpty
 	}
 	if err != nil {
@@ -376,10 +393,11 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	}
 
 	secrets := s.Secrets()
-	f, err := s.write(ctx, nextNumber(inDir), secrets)
+	f, err := s.write(ctx, file{number: nextNumber(inDir)}, secrets)
 	if err != nil {
 		return err
 	}
+	s.extras.savedTokens = data.TokensChanged
 	s.verified.file = f
 	s.verified.secrets = secrets
 	if !InBucket(f.Name) {
@@ -418,9 +436,10 @@ func nextNumber(inDir []file) int {
 	return min(inDir[len(inDir)-1].number+1, maxNumber)
 }
 
-// write writes and verifies the backup with this number, and signs it with the first secret, if any.
-func (s *Schedule) write(ctx context.Context, number int, secrets []secret.Secret) (file, error) {
-	f := file{number: number, cluster: s.Cluster, member: s.Member}
+// write writes and verifies a backup with the number and kind of f, and signs it with the first secret, if any.
+func (s *Schedule) write(ctx context.Context, f file, secrets []secret.Secret) (file, error) {
+	f.cluster = s.Cluster
+	f.member = s.Member
 	temp, err := s.stage(ctx)
 	if err != nil {
 		return f, err
@@ -445,10 +464,11 @@ func (s *Schedule) write(ctx context.Context, number int, secrets []secret.Secre
 	}
 	counted := &countingWriter{out: out}
 	_, err = saveAs(ctx, temp, counted, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
+	f.Bytes = counted.bytes
 	if err == nil || errors.Is(err, ErrEmpty) {
 		return f, err
 	}
-	if counted.bytes > 0 {
+	if f.Bytes > 0 && f.isRegular() {
 		s.writes.fail(s.Every)
 	}
 	return f, errors.Join(err, remove(ctx, f.Name)) // it was not checked, or its name could not be synced

@@ -60,6 +60,7 @@ type fakeStore struct {
 
 func (f *fakeStore) CatchUp(context.Context) error { return f.catchUpErr }
 func (f *fakeStore) Summary() replica.Summary      { return replica.Summary{Keys: f.keys()} }
+func (f *fakeStore) Leader() uint64                { return 3 }
 func (f *fakeStore) Table() *membership.Table      { return &membership.Table{Members: f.members} }
 
 func storeOf(s *Schedule) *fakeStore { return s.Store.(*fakeStore) }

@@ -69,6 +69,7 @@ func TestNewest(t *testing.T) {
 		{"pe", "", "00000002", 0},
 		{"peE0P", "", "00000002", 3},
 		{"ppt", "", "00000002", 1},
+		{"ttP", "", "00000002", 3},
 		{"px", "", "use --identity", 0},
 		{"0P", "", "no complete scheduled backup with keys", 2},
 		{"", "", "no complete scheduled backup with keys", 0},
@@ -88,6 +89,7 @@ func TestNewest(t *testing.T) {
 			}
 		}
 		o := Opener{Identities: []age.Identity{id}, Cluster: c.cluster, Skipped: func(error) { skipped++ }}
+		o.AfterMistake = func(uint64) bool { return true }
 		s, err := o.Newest(t.Context(), dir)
 		got := fmt.Sprint(err)
 		if err == nil {
@@ -96,7 +98,11 @@ func TestNewest(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if b, err := io.ReadAll(in); errors.Join(err, s.Close()) != nil || !bytes.Equal(b, content['p']) {
+			want := content['p']
+			if c.files[0] == 't' {
+				want = content['t']
+			}
+			if b, err := io.ReadAll(in); errors.Join(err, s.Close()) != nil || !bytes.Equal(b, want) {
 				t.Errorf("%s: read %q, %v", c.files, b, err)
 			}
 		}

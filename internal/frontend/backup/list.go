@@ -25,11 +25,15 @@ import (
 // so a list needs neither a download nor the private key. NUMBER is higher than that of every backup that was already
 // in the directory, so names sort in the order in which the backups were written. Files with other names are never
 // deleted. Without a cluster secret, the name has no signature (signature.go).
+//
+// The name of an extra backup (extra.go) ends in -extra.ndjson. Its NUMBER is only higher than that of every regular
+// backup, so that it sorts by its time among those of versions that do not recognize such names.
 type file struct {
 	api.Backup      // Time has a monotonic time if this process wrote the backup
 	number          int
 	cluster, member uint64
 	signature       string
+	extra           bool
 }
 
 const (
@@ -38,7 +42,7 @@ const (
 )
 
 var nameParts = regexp.MustCompile(
-	`^pontoon-backup-(\d{8})-(\w+)-revision-(\d+)-keys-(\d+)(?:-hmac-([0-9a-f]{32}))?-([0-9a-f]{16})-(\d+)\.ndjson$`)
+	`^pontoon-backup-(\d{8})-(\w+)-revision-(\d+)-keys-(\d+)(?:-hmac-([0-9a-f]{32}))?-([0-9a-f]{16})-(\d+)(-extra)?\.ndjson$`)
 
 // baseName returns the name of f without its directory.
 func (f file) baseName() string {
@@ -46,8 +50,12 @@ func (f file) baseName() string {
 	if f.isSigned() {
 		signature = signaturePrefix + f.signature
 	}
-	return fmt.Sprintf("pontoon-backup-%08d-%s-revision-%d-keys-%d%s-%016x-%d.ndjson",
-		f.number, f.Time.UTC().Format(stamp), f.Revision, f.Keys, signature, f.cluster, f.member)
+	kind := ""
+	if f.extra {
+		kind = "-extra"
+	}
+	return fmt.Sprintf("pontoon-backup-%08d-%s-revision-%d-keys-%d%s-%016x-%d%s.ndjson",
+		f.number, f.Time.UTC().Format(stamp), f.Revision, f.Keys, signature, f.cluster, f.member, kind)
 }
 
 // parseFile returns the scheduled backup at a path, and reports whether the path is named like one.
@@ -65,7 +73,17 @@ func parseFile(path string) (file, bool) {
 	f.signature = parts[5]
 	f.cluster, _ = strconv.ParseUint(parts[6], 16, 64)
 	f.member, _ = strconv.ParseUint(parts[7], 10, 64)
+	f.extra = parts[8] != ""
 	return f, true
+}
+
+func (f file) isExtra() bool   { return f.extra }
+func (f file) isRegular() bool { return !f.extra }
+
+// IsExtra reports whether a path has the name of an extra backup.
+func IsExtra(path string) bool {
+	f, _ := parseFile(path)
+	return f.extra
 }
 
 // IsScheduled reports whether a path has the name of a scheduled backup.

@@ -31,6 +31,8 @@ type Store interface {
 	CatchUp(ctx context.Context) error
 	// Summary returns the size of the data.
 	Summary() replica.Summary
+	// Leader returns the leader's ID, or zero.
+	Leader() uint64
 	// Table returns the member table.
 	Table() *membership.Table
 }

@@ -78,8 +78,8 @@ func listDirectory(dir string) (entries []dirEntry, err error) {
 	}
 	for _, e := range all {
 		info, err := e.Info()
-		if errors.Is(err, fs.ErrNotExist) { // it has just been deleted
-			continue
+		if errors.Is(err, fs.ErrNotExist) { // it has just been deleted, and its replacement may be missing from all
+			return listDirectory(dir)
 		}
 		if err != nil {
 			return nil, err

@@ -32,7 +32,8 @@ var errNoRoom = fmt.Errorf("%w: a backup would take space that the log, snapshot
 // Usage measures the backups on the data's disk that this member may delete. It may be called while Run is running.
 func (s *Schedule) Usage(ctx context.Context) space.Backups {
 	files, err := s.onDataDisk(ctx)
-	measureTask.Report(s.Log, err) // files that cannot be listed count as those of other programs
+	measureTask.Report(s.Log, err)                                                    // files that cannot be listed count as those of other programs
+	files = slices.Concat(filter(files, file.isExtra), filter(files, file.isRegular)) // extra backups are deleted first
 	s.measured = files
 
 	usage := space.Backups{Default: s.usesDefaultDir() || !s.local.Load()}
@@ -56,7 +57,7 @@ func (s *Schedule) writesToDataDisk() bool { return s.local.Load() || InBucket(s
 
 // indexOfLatest returns the position of the newest file that is known to be complete, or else that of the newest file.
 func (s *Schedule) indexOfLatest(files []file) int {
-	complete := s.Status().Latest.Name
+	complete := s.status.Load().Latest.Name // not an extra backup
 	if i := slices.IndexFunc(files, func(f file) bool { return f.Name == complete }); i >= 0 {
 		return i
 	}
@@ -96,7 +97,7 @@ func (s *Schedule) unpublish(deleted file, newer []file) {
 	if status.Latest.Name == deleted.Name {
 		status.Latest = api.Backup{}
 	}
-	if status.Oldest.Equal(deleted.Time) {
+	if deleted.isRegular() && status.Oldest.Equal(deleted.Time) {
 		status.Oldest = time.Time{}
 		if len(newer) > 0 {
 			status.Oldest = newer[0].Time

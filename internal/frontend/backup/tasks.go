@@ -36,6 +36,13 @@ var writeTask = task{
 	Hint:    "check that --backup-dir is writable and has space",
 }
 
+var extraTask = task{
+	Name:    "extra backup",
+	Message: "could not back up the latest changes; will retry",
+	Hint:    writeTask.Hint,
+	Expiry:  5 * interval, // another member may take over
+}
+
 var listTask = task{
 	Name:    "backup listing",
 	Message: "could not list the backups",

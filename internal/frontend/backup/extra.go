@@ -1,0 +1,148 @@
+package backup
+
+// This file writes extra backups, so that a total loss costs about a minute of changes. An extra backup follows a change
+// of a token, or of a key without a lease. The cluster's next backup in the same place replaces it, and it has no effect
+// on when regular backups are written or deleted.
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/history"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/frontend"
+)
+
+const (
+	// extraBytesPerDay limits the extra backups of a whole cluster. It allows 1 MiB a minute, and leaves a margin to the
+	// documented 1.5 GiB for changes of size.
+	extraBytesPerDay = 24 * 60 << 20
+	// tokenMargin covers the time between the proposal of a command and its commit, and the difference between clocks.
+	tokenMargin = 10 * time.Second
+)
+
+// extras is what a member remembers between its checks.
+type extras struct {
+	attempt     file  // the latest extra backup that this process has begun; a failed upload counts against the limit, too
+	savedTokens int64 // replica.Summary.TokensChanged before the latest backup of this process
+	// Only keys with leases have changed between these two revisions, so that part of the history is read only once.
+	leasedFrom, leasedTo int64
+}
+
+// followChanges writes an extra backup if one is due, and returns how long to wait before the next check. It uses the
+// listing of the preceding check.
+func (s *Schedule) followChanges(ctx context.Context) time.Duration {
+	// A backup from a clock that was ahead has an unknown age, so it must not postpone the next one.
+	files := filter(s.listed, func(f file) bool { return time.Until(f.Time) < interval })
+	inDir := filter(files, file.isExtra)
+	cannotDelete := len(inDir) > len(s.Store.Table().Members)+1
+	lacksRoom := s.atLimit.Load() || s.noRoom.Load()
+	if len(files) == 0 || cannotDelete || lacksRoom || s.usesDefaultDir() { // the default directory is lost with the data
+		return interval
+	}
+
+	newest := files[len(files)-1]
+	data := s.Store.Summary()
+	changed, err := s.hasChanged(ctx, newest, data) // also on a follower, which may become the leader
+	if err != nil {
+		s.Log.Debug("could not look for changes to back up; will retry", zap.Error(err)) // the status shows the cause
+		return interval
+	}
+	writers := s.countWriters(files)
+	if !changed || writers == 0 || data.Keys == 0 {
+		return interval
+	}
+
+	// If members have written at the same time, as after a change of leader, the pause covers all their extra backups.
+	bytes := max(data.Bytes, newest.Bytes, totalBytes(inDir))
+	attempt := s.extras.attempt
+	left := max(extraPause(writers*bytes)-time.Since(newest.Time), extraPause(writers*attempt.Bytes)-time.Since(attempt.Time))
+	if left > 0 {
+		return left
+	}
+	err = s.writeExtra(ctx, data)
+	isExpected := ctx.Err() != nil || errors.Is(err, ErrEmpty) || errors.Is(err, errs.DiskLow) // as in reportWrite
+	if !isExpected {
+		extraTask.Report(s.Log, err, zap.String("dir", s.Dir))
+	}
+	return interval
+}
+
+// extraPause returns the time between extra backups of this size. It divides a day into a whole number of pauses, because
+// one backup more would exceed the limit by far if it is large.
+func extraPause(bytes int64) time.Duration {
+	perDay := extraBytesPerDay / max(bytes, 1)
+	if perDay == 0 {
+		return 100 * 365 * 24 * time.Hour
+	}
+	return max(24*time.Hour/time.Duration(perDay), interval)
+}
+
+// countWriters returns among how many members the limit is divided, or 0 if this member must not write extra backups.
+// files are the cluster's backups in Dir.
+//
+// If the leader uses Dir, no other member writes there, and its successor sees when it has done so. A member with
+// another place keeps that one up to date, because nobody knows which place will outlast a loss.
+func (s *Schedule) countWriters(files []file) int64 {
+	usesDir := func(id uint64) bool { return slices.ContainsFunc(files, func(f file) bool { return f.member == id }) }
+	if leader := s.Store.Leader(); leader != s.Member && (leader == 0 || usesDir(leader)) {
+		return 0
+	}
+	members := s.Store.Table().IDs()
+	if slices.ContainsFunc(members, func(id uint64) bool { return !usesDir(id) }) {
+		return int64(len(members))
+	}
+	return 1
+}
+
+// hasChanged reports whether a token, or a key without a lease, may have changed since a backup.
+func (s *Schedule) hasChanged(ctx context.Context, since file, data replica.Summary) (bool, error) {
+	x := &s.extras
+	// Tokens have no revisions, so only the time shows whether the backup of another process has a change.
+	if data.TokensChanged != x.savedTokens && time.UnixMilli(data.TokensChanged).Add(tokenMargin).After(since.Time) {
+		return true, nil
+	}
+	if x.leasedFrom != since.Revision {
+		x.leasedFrom = since.Revision
+		x.leasedTo = since.Revision
+	}
+	if data.Revision <= x.leasedTo {
+		return false, nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	h, err := s.Store.History(ctx, frontend.ReadOptions{Stale: true, ShowHidden: true})
+	if err != nil {
+		return false, err
+	}
+	changed := h.Compacted() > x.leasedTo
+	h.Events(x.leasedTo+1, func(e history.Event) bool {
+		changed = changed || (!e.Deleted && e.Entry.Lease == 0) || (e.Prev.Exists() && e.Prev.Lease == 0)
+		return !changed
+	})
+	if !changed {
+		x.leasedTo = h.Revision()
+	}
+	return changed, nil
+}
+
+// writeExtra writes an extra backup, and then deletes the previous one. data must be from before the call.
+func (s *Schedule) writeExtra(ctx context.Context, data replica.Summary) error {
+	f, err := s.write(ctx, file{number: nextNumber(filter(s.listed, file.isRegular)), extra: true}, s.Secrets())
+	s.extras.attempt = f
+	if err != nil {
+		return err
+	}
+	s.extras.savedTokens = data.TokensChanged
+	f.Time = f.Time.UTC().Truncate(time.Second) // as in its name
+	s.lastExtra.Store(f.Backup)
+	s.Log.Debug("extra backup written", zap.String("file", f.Name))
+	s.prune(ctx, s.listed, f)
+	return nil
+}

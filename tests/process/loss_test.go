@@ -1,0 +1,106 @@
+//go:build long
+
+package process
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/backup"
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
+)
+
+// A change gets an extra backup. A restore after a mistake avoids that backup, and a restore after a loss uses it.
+func TestProcessExtraBackup(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := harness.StartCluster(t, 1, "--backup-dir", dir)
+	restore := func(args ...string) *harness.Process {
+		p := harness.Launch(t, s.Dir, nil, append([]string{"restore", dir, "--endpoints", s.ClientURL(1)}, args...)...)
+		p.WantExit(0)
+		return p
+	}
+	s.Procs[1].Put("color", "blue")
+	s.Procs[1].Put("shape", "round") // so that one more key does not double the store
+	s.Procs[1].Stop()                // without a restart, the first backup takes a minute
+	s.Spawn(1).WaitForLog("backup written")
+	s.Procs[1].Put("color", "green")
+	s.Procs[1].Put("size", "large")
+
+	s.Procs[1].Stop()
+	files, err := backup.List(t.Context(), dir)
+	harness.Must(t, err)
+	stamp := time.Now().Add(-2 * time.Minute).UTC().Format("20060102T150405Z")
+	aged := regexp.MustCompile(`\d{8}T\d{6}Z`).ReplaceAllString(filepath.Base(files[0].Name), stamp)
+	harness.Must(t, os.Rename(files[0].Name, filepath.Join(dir, aged)))
+	s.Start(1)
+	poll.Until(t, "the extra backup", func() bool { return backup.IsExtra(s.Procs[1].Status().Backups.Latest.Name) })
+
+	plan := restore("--dry-run")
+	plan.WantLog("is an extra backup")
+	if out := plan.Stdout(); !strings.Contains(out, aged) || !strings.Contains(out, "lacks 1 key of this cluster") {
+		t.Errorf("the plan must use the regular backup, and say that one key stays:\n%s", out)
+	}
+
+	s.Kill(1)
+	s.DeleteData(1)
+	p := s.Spawn(1, "--await-restore")
+	p.WaitReady()
+	restore().WantLog("may still hold locks")
+	p.Get("color", "green")
+	p.Get("size", "large")
+}
+
+// After a restore, a list through etcd's API includes a service that needs a second to register again.
+func TestProcessEtcdListsWaitForServices(t *testing.T) {
+	t.Parallel()
+	m := newEtcdMember(t, "new")
+	m.start(t, []*etcdMember{m}, "PONTOON_AWAIT_RESTORE=true")
+	m.WaitReady()
+	c := m.dial(t, "", "")
+	m.Want(http.StatusOK, http.MethodPost, "/v1/kv?restore=true", strings.Join(backupLines("config/", 1), ""))
+
+	registered := make(chan error, 1)
+	time.AfterFunc(time.Second, func() { registered <- errorOf(c.Put(t.Context(), "web/1", "")) })
+	list, err := c.Get(t.Context(), "web/", clientv3.WithPrefix())
+	harness.Must(t, <-registered)
+	if err != nil || list.Count != 1 {
+		t.Errorf("the list is %v with error %v, want the instance", list, err)
+	}
+}
+
+// Members that start from a bumped snapshot agree on one skip to the clock, also if they all crash at once.
+func TestProcessBumpedInitialData(t *testing.T) {
+	t.Parallel()
+	clock := kv.SkipTo(1, time.Now())
+	source := harness.StartCluster(t, 1)
+	source.Procs[1].Put("k", "v")
+	source.Kill(1)
+	snapshot := filepath.Join(source.Dir, "etcd.db")
+	source.Output("etcd", "export", snapshot, "--data-dir", source.DataDir(1))
+
+	s := harness.NewCluster(t, 3)
+	for _, id := range s.IDs() {
+		s.Spawn(id, "--initial-data", snapshot, "--bump-revision", "1000000000")
+	}
+	for _, id := range s.IDs() {
+		s.Procs[id].WaitForLog("serves clients on")
+	}
+	s.KillAll()
+	s.Start(1, 2, 3)
+	for _, id := range s.IDs() {
+		s.Procs[id].WaitForStatus(http.StatusOK, http.MethodGet, "/k", "")
+		if got := s.Procs[id].Status().Revision; got < clock || got > kv.SkipTo(1, time.Now()) {
+			t.Errorf("member %d is at revision %d, want the clock's value, about %d", id, got, clock)
+		}
+	}
+}
