@@ -47,7 +47,11 @@ func FromDirectory(ctx context.Context, dir string, target Target) Source {
 		r.visited = map[string]bool{}
 		r.folded = map[string]os.FileInfo{}
 		r.gaps = map[string]string{}
-		if err := r.readFolder(""); err != nil {
+		err = r.readFolder("")
+		if err == nil && r.Delete {
+			err = r.findEmpty("")
+		}
+		if err != nil {
 			return 0, err
 		}
 		return 0, r.checkComplete()
@@ -77,9 +81,6 @@ type entry struct {
 
 func (r *directoryReader) readFolder(folder string) error {
 	entries, err := r.list(folder)
-	if len(entries) == 0 && r.Delete { // like a submodule in an archive, or after its checkout has failed
-		r.gaps[folder] = "is empty\nif it is a submodule, check it out; to delete its keys, remove the directory"
-	}
 	for i := 0; i < len(entries) && err == nil; i++ {
 		err = r.readEntry(folder+entries[i].name, &entries[i])
 	}
@@ -101,14 +102,38 @@ func (r *directoryReader) list(folder string) (entries []entry, err error) {
 		return entries, c.err
 	}
 
-	all, err := os.ReadDir(c.dir) // fs.WalkDir would reject names that are not UTF-8
+	all, err := r.readDir(folder)
 	if err != nil {
-		return nil, pathError(folder, err)
+		return nil, err
 	}
-	for _, e := range slices.DeleteFunc(all, func(e os.DirEntry) bool { return e.Name() == gitDir }) {
+	for _, e := range all {
 		entries = append(entries, entry{name: e.Name()})
 	}
 	return entries, r.visitPath(folder, nil)
+}
+
+// readDir returns what a folder has on the disk, other than .git. fs.WalkDir would reject names that are not UTF-8.
+func (r *directoryReader) readDir(folder string) ([]os.DirEntry, error) {
+	all, err := os.ReadDir(filepath.Join(r.dir, folder))
+	if err != nil {
+		return nil, pathError(folder, err)
+	}
+	return slices.DeleteFunc(all, func(e os.DirEntry) bool { return e.Name() == gitDir }), nil
+}
+
+// findEmpty makes each empty folder a gap. Git lists none, but a failed clone, mount or build leaves one, and so does a
+// submodule in an archive.
+func (r *directoryReader) findEmpty(folder string) error {
+	all, err := r.readDir(folder)
+	if len(all) == 0 {
+		r.gaps[folder] = "is empty\nif it is a submodule, check it out; to delete its keys, remove the directory"
+	}
+	for _, e := range all {
+		if name := folder + e.Name() + "/"; err == nil && e.IsDir() && r.gaps[name] == "" {
+			err = r.findEmpty(name)
+		}
+	}
+	return err
 }
 
 // readEntry visits a regular file or a directory, and refuses everything else.
