@@ -142,6 +142,8 @@ func (r *directoryReader) readEntry(name string, e *entry) error {
 	info, err := os.Lstat(location)
 	isDir := err == nil && info.IsDir()
 	switch {
+	case isDir && e.git != nil && e.state == "" && wasSubmodule(location):
+		return fmt.Errorf("%q is left over from a submodule that Git no longer has; remove it, or run git submodule add", location)
 	case isDir && (e.git == nil || isTop(location)): // Git does not look into other repositories
 		return r.readFolder(name + "/")
 	case strings.HasPrefix(e.state, "H 160000"):

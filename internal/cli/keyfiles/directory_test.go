@@ -160,6 +160,13 @@ func TestIncompleteDirectory(t *testing.T) {
 			want:   moved,
 		},
 		{name: "added submodule", script: addSubmodule + "git -C c/lib rm -q .gitignore; commit c/lib; git add .", want: "a lib/b"},
+		{
+			name:   "submodule that a pull has removed",
+			script: addSubmodule + "git clone -q --recursive $PWD ../clone; git rm -q c/lib; commit; git -C ../clone pull -q",
+			dir:    "../clone/c",
+			want:   `error: ".*lib" is left over from a submodule.*remove.*`,
+		},
+		{name: "work tree in the source", script: "git worktree add -q c/modules; rm c/modules/.gitignore", want: "a modules/c/a"},
 		{name: "conflict", script: conflict, want: `error: ".*c/a" has a conflict.*git add.*`},
 		{name: "conflict elsewhere", script: conflict + "file d/b", dir: "d", want: "b"},
 		{name: "empty", script: "rm -rf .git c/.env; mkdir c/e", stored: "e/b", want: "error: .*is empty.*"},

@@ -37,6 +37,15 @@ func findTop(dir string) string {
 	return dir
 }
 
+// submoduleLink matches the file .git of a submodule, whose repository is inside that of its parent.
+var submoduleLink = regexp.MustCompile(`^gitdir: (.*/)?\.git/(worktrees/[^/]+/)?modules/`)
+
+// wasSubmodule reports whether an untracked repository was a submodule. git pull leaves a removed or renamed one behind.
+func wasSubmodule(dir string) bool {
+	link, err := os.ReadFile(filepath.Join(dir, gitDir)) // fails for a repository of its own
+	return err == nil && submoduleLink.Match(link)
+}
+
 // checkout asks Git about a directory in a work tree.
 type checkout struct {
 	ctx context.Context
