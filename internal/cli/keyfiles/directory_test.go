@@ -228,6 +228,7 @@ func TestLinks(t *testing.T) {
 		{name: "into a work tree", script: "ln -s repo ../current", workDir: "..", dir: "current/c", want: "a"},
 		{name: "absolute", script: "mkdir ../w; ln -s ../repo/c ../w/l", workDir: "../w", dir: "ROOT/w/l", want: "a"},
 		{name: "untracked", script: "file ../out/b; ln -s ../out l", dir: "l", want: "b"},
+		{name: "chain", script: "ln -s c l; commit; ln -s repo ../r; ln -s ../r/l m", dir: "m", want: "a"},
 		{name: "parent of a link", script: "file d/e/x d/c/b d/c/x.pem; ln -s d/e l", dir: "l/../c/", want: "b"},
 		{name: "tracked", script: "ln -s c l; commit", dir: "l", want: "a"},
 		{name: "tracked, into a submodule", script: "file ../lib/d/e; " + addSubmodule + "ln -s c/lib/d l; commit", dir: "l", want: "e"},
@@ -236,6 +237,14 @@ func TestLinks(t *testing.T) {
 		{name: "tracked, with a slash", script: "file ../x/b; ln -s ../x l; commit", dir: "l/./", want: refused},
 		{name: "tracked, before ..", script: "file ../x/d/b ../x/c/b; ln -s ../x/d l; commit", dir: "l/../c", want: refused},
 		{name: "tracked, absolute", script: "file ../x/b; ln -s ../x l; commit", dir: "ROOT/repo/l", want: "error: .* a commit .*"},
+		{name: "tracked, behind an untracked one", script: "file ../x/b; ln -s ../x l; commit; ln -s l m", dir: "m", want: refused},
+		{
+			name:    "tracked, behind one of the machine",
+			script:  "file ../x/b; ln -s ../x l; commit; ln -s repo/l ../current",
+			workDir: "..",
+			dir:     "current",
+			want:    refused,
+		},
 		{name: "tracked, to .git", script: "ln -s .git l; commit", dir: "l", want: refused},
 		{name: "tracked, to ignored files", script: "file build/token; ln -s build l; commit", dir: "l", want: refused},
 		{name: "tracked, to untracked files", script: "ln -s c l; commit; file c/token", dir: "l", want: refused},
@@ -250,6 +259,8 @@ func TestLinks(t *testing.T) {
 		{name: "no git, out of the checkout", script: "file ../x/b; ln -s ../x l", noGit: true, dir: "ROOT/repo/l", want: refused},
 		{name: "no git, outward", script: "file ../x/b; ln -s ../x l", noGit: true, dir: "l", want: refused},
 		{name: "no git, to the working directory", script: "ln -s . l", noGit: true, dir: "l", want: refused},
+		{name: "no git, behind another", script: "file ../x/b; ln -s ../x l; ln -s repo/l ../m", noGit: true, dir: "ROOT/m", want: refused},
+		{name: "no git, to .GIT", script: "mkdir -p .GIT; file .GIT/b; ln -s .GIT l", noGit: true, dir: "l", want: refused},
 		{name: "no git, to .git", script: "ln -s .git l", noGit: true, dir: "l", want: refused},
 	} {
 		t.Run(tt.name, tt.run)

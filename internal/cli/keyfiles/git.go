@@ -217,8 +217,12 @@ func resolve(ctx context.Context, dir string, noGit bool) (string, error) {
 	for _, name := range names { // cleaning dir would drop a link that is followed by ..
 		next := filepath.Join(realDir, name)
 		target, err := filepath.EvalSymlinks(next)
-		if _, notLink := os.Readlink(next); err == nil && notLink == nil {
-			err = checkLink(ctx, next, target, start, noGit)
+		if text, notLink := os.Readlink(next); err == nil && notLink == nil {
+			if !filepath.IsAbs(text) {
+				text = realDir + "/" + text
+			}
+			_, err = resolve(ctx, text, noGit) // a trusted link can lead through a committed one
+			err = cmp.Or(checkLink(ctx, next, target, start, noGit), err)
 		}
 		if err != nil {
 			return "", err
@@ -247,10 +251,10 @@ func checkLink(ctx context.Context, link, target, start string, noGit bool) erro
 	return c.err
 }
 
-// isBelow reports whether a real path is strictly below another, and not in a .git.
+// isBelow reports whether a real path is strictly below another, and not in a .git in any letter case.
 func isBelow(dir, name string) bool {
 	below, err := filepath.Rel(dir, name)
-	inGitDir := slices.Contains(strings.Split(filepath.ToSlash(below), "/"), gitDir)
+	inGitDir := slices.Contains(strings.Split(strings.ToLower(filepath.ToSlash(below)), "/"), gitDir)
 	return err == nil && filepath.IsLocal(below) && below != "." && !inGitDir
 }
 
