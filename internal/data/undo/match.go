@@ -234,6 +234,9 @@ func (m *Match) describeChange(h history.History, key string, revision, since in
 // RestoreHint ends the hint for a change that is too large. A client removes it if restore cannot read its source.
 const RestoreHint = ", or load the file with pontoon restore, which is not atomic"
 
+// FewerKeysHint is the hint for a change that may be too large because of its deletes. It needs no room in the store.
+const FewerKeysHint = "apply the subfolders one at a time, or first delete the unwanted keys with pontoon del --prefix"
+
 // txnSize is the size of a transaction in bytes.
 type txnSize int64
 
@@ -254,11 +257,11 @@ func (m *Match) count(size *txnSize, v *Version) error {
 			errs.Quote(v.Key), len(v.Value), m.MaxValueBytes)
 		return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: "remove the key from the source, or raise the limit"}
 	case int64(*size) > m.MaxBytes && !isFirst:
-		return &errs.Error{
-			Err:    errs.TooLarge,
-			Detail: "the change is too large: one transaction is limited to " + humanize.IBytes(uint64(m.MaxBytes)),
-			Hint:   "apply the subfolders one at a time" + RestoreHint,
+		detail := "the change is too large: one transaction is limited to " + humanize.IBytes(uint64(m.MaxBytes))
+		if !v.Exists { // a restore deletes nothing
+			return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: FewerKeysHint}
 		}
+		return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: "apply the subfolders one at a time" + RestoreHint}
 	}
 	return nil
 }

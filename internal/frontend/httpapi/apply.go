@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -64,7 +65,7 @@ func (c *Call) serveApply() error {
 		Stop:          c.checkProgress,
 		Reserve:       c.reserveBody,
 	}
-	return c.inImportSlot(func() error {
+	err := c.inImportSlot(func() error {
 		if err := a.readSource(); err != nil {
 			c.abandonBody()
 			return err
@@ -76,6 +77,10 @@ func (c *Call) serveApply() error {
 		a.respond(revision, changes)
 		return nil
 	})
+	if errors.Is(err, errs.ExceedsMemory) { // the usual hint is to send less, which would delete more
+		return &errs.Error{Err: err, Hint: undo.FewerKeysHint}
+	}
+	return err
 }
 
 // current returns a clone of the current state. A plan must notice hidden changes too; undo.Match does not name them.

@@ -15,6 +15,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 )
 
@@ -65,6 +66,39 @@ func TestApply(t *testing.T) {
 		{call: "DELETE /v1/changes?all", status: 204},
 		{call: call + "&if_revision=8", body: source, status: 412, code: api.CodePreconditionFailed},
 	})
+}
+
+// A smaller request would delete even more keys, so the hint names the steps that help.
+func TestApplyThatIsTooLarge(t *testing.T) {
+	const (
+		call   = "POST /v1/apply?prefix=p/&delete&timeout=1m"
+		inPart = "~apply the subfolders one at a time"
+		remove = inPart + ", or first delete the unwanted keys with pontoon del --prefix"
+	)
+	var many []string
+	var puts []kv.Command
+	for i := range 8000 {
+		many = append(many, fmt.Sprintf("p/old/%d=1", i))
+		puts = append(puts, put(fmt.Sprint("p/old/", i), "1"))
+	}
+	for name, limit := range map[string]func(*frontend.Limits){
+		"memory":      func(l *frontend.Limits) { l.Memory.Requests.Limit = 1 << 20 },
+		"transaction": func(l *frontend.Limits) { l.MaxTxnBytes = 64 << 10 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := testLimits()
+			limit(&l)
+			h, b := newReferenceAPI(t, l)
+			b.do(puts...)
+			runSteps(t, serveTest(t, h), b, []httpStep{
+				{call: call, body: backupOf("p/a=1"), status: 413, code: api.CodeTooLarge, text: remove},
+				{call: call + "&dry_run", body: backupOf("p/a=1"), status: 413, code: api.CodeTooLarge, text: remove},
+				{call: "DELETE /v1/kv?prefix=p/old/", status: 200},
+				{call: call, body: backupOf("p/a=1"), status: 200},
+				{call: call, body: backupOf(many...), status: 413, text: inPart},
+			})
+		})
+	}
 }
 
 // interferingBackend executes a command of another client before each proposal.
