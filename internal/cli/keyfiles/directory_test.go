@@ -145,6 +145,9 @@ func TestIncompleteDirectory(t *testing.T) {
 		moved    = `error: the submodule ".*lib" is not at the recorded commit.*`
 		skipped  = `error: ".*/%s" is outside the sparse checkout, or .*git sparse-checkout add.*`
 		conflict = "git checkout -qb x; echo 1 >c/a; commit; git checkout -q -; echo 2 >c/a; commit; ! git merge x; "
+		// It stops at a conflict outside the source, before the commit that adds c/b.
+		rebase   = "git branch x; echo 1 >n; commit; git checkout -q x; echo 2 >n; commit; file c/b; commit; "
+		rebasing = `error: ".*repo" is in the middle of a rebase.*git rebase --continue.*`
 	)
 	for _, tt := range []directoryTest{
 		{name: "missing submodule", script: clone, dir: "../clone/c", keep: true, want: missing},
@@ -168,6 +171,10 @@ func TestIncompleteDirectory(t *testing.T) {
 		},
 		{name: "work tree in the source", script: "git worktree add -q c/modules; rm c/modules/.gitignore", want: "a modules/c/a"},
 		{name: "conflict", script: conflict, want: `error: ".*c/a" has a conflict.*git add.*`},
+		{name: "rebase", script: rebase + "! git rebase -", want: rebasing},
+		{name: "rebase with patches", script: rebase + "! git rebase --apply -", want: rebasing},
+		{name: "rebase around a submodule", script: addSubmodule + rebase + "! git rebase -", dir: "c/lib", want: rebasing},
+		{name: "aborted rebase", script: rebase + "git rebase - || git rebase --abort", want: "a b"},
 		{name: "conflict elsewhere", script: conflict + "file d/b", dir: "d", want: "b"},
 		{name: "empty", script: "rm -rf .git c/.env; mkdir c/e", stored: "e/b", want: "error: .*is empty.*"},
 		{name: "empty, in a checkout", script: "mkdir c/e", stored: "e/b", want: `error: .*"e/" is empty.*`},

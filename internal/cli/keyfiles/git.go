@@ -127,13 +127,20 @@ func (c *checkout) list() (entries []entry, ignored []string) {
 	}
 	autoCRLF := strings.Join(c.git(nil, "config", "-z", "--default=false", "core.autocrlf"), "")
 	c.autoCRLF = !slices.Contains([]string{"", "0", "false", "no", "off"}, strings.ToLower(autoCRLF))
-	c.err = cmp.Or(c.err, checkSubmodule(c.ctx, findTop(c.dir)))
+	c.err = cmp.Or(c.err, checkCommit(c.ctx, findTop(c.dir)))
 	return entries, ignored
 }
 
-// checkSubmodule fails if a work tree, or one around it, is a submodule at another commit than the recorded one.
-func checkSubmodule(ctx context.Context, top string) error {
+// checkCommit fails if a work tree, or one around it, lacks commits that a rebase has yet to replay, or is a submodule at
+// another commit than the recorded one.
+func checkCommit(ctx context.Context, top string) error {
 	c := checkout{ctx: ctx, dir: top}
+	repository := strings.TrimSuffix(strings.Join(c.git(nil, "rev-parse", "--absolute-git-dir"), ""), "\n")
+	for _, state := range []string{"rebase-merge", "rebase-apply/rebasing"} {
+		if _, err := os.Stat(filepath.Join(repository, state)); err == nil && c.err == nil {
+			return fmt.Errorf("%q is in the middle of a rebase, so it may lack commits; run git rebase --continue, or --abort", top)
+		}
+	}
 	parent := c.git(nil, "rev-parse", "--show-superproject-working-tree")
 	if len(parent) == 0 {
 		return c.err
@@ -142,7 +149,7 @@ func checkSubmodule(ctx context.Context, top string) error {
 	if len(c.git(nil, "diff-files", "--name-only", "--ignore-submodules=dirty", "--", ":(literal)"+top)) > 0 {
 		return fmt.Errorf("the submodule %q is not at the recorded commit; run git submodule update --recursive, or git add it", top)
 	}
-	return cmp.Or(c.err, checkSubmodule(ctx, c.dir))
+	return cmp.Or(c.err, checkCommit(ctx, c.dir))
 }
 
 // isControl reports whether a character may make Git take a file for binary.
