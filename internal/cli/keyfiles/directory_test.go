@@ -279,12 +279,16 @@ func TestLineEndings(t *testing.T) {
 		files   = `printf 'v\n' >c/a; printf 'v\r\n' >c/dos; commit; `
 		windows = files + "git clone -qc core.autocrlf=true . ../w; cd ../w; "
 		filter  = windows + `echo 'x filter=f' >.gitattributes; printf 'v\r\n' >c/x; git config filter.f.clean `
+		utf16   = windows + `echo 'x working-tree-encoding=UTF-16LE' >.gitattributes; printf 'v\0\n\0' >c/x`
 	)
 	for _, tt := range []directoryTest{
 		{name: "from Windows", script: windows, want: "a\n dos"},
 		{name: "edited on Windows", script: windows + `printf 'e\r\n' | tee c/a c/dos c/new`, want: "a=e\n dos=e\r\n new=e"},
 		{name: "read on another system", script: windows + "git config core.autocrlf false", want: `error: "a": .*core.autocrlf.*`},
 		{name: "requested", script: windows + `echo '*.bat eol=crlf' >.gitattributes; echo v >c/b.bat`, want: "a\n b.bat\r\n dos"},
+		{name: "encoding", script: utf16 + "; commit; rm c/x; git checkout c/x", want: `error: "x": .*encoding.*eol=.*`},
+		{name: "encoding with a rule", script: utf16 + "; echo 'x eol=lf' >>.gitattributes; commit; rm c/x; git checkout c/x",
+			want: "a\n dos\r\n x\x00\n\x00"},
 		{name: "binary filter", script: filter + "gzip; commit", want: "a\n dos\r\n x"},
 		{name: "text filter", script: filter + "'tr v w'; commit", want: `error: "x": .*-text.*`},
 	} {

@@ -152,6 +152,9 @@ func checkCommit(ctx context.Context, top string) error {
 	return cmp.Or(c.err, checkCommit(ctx, c.dir))
 }
 
+// encodedCRLF matches CRLF, also in UTF-16 and UTF-32.
+var encodedCRLF = regexp.MustCompile(`\r\x00*\n`)
+
 // isControl reports whether a character may make Git take a file for binary.
 func isControl(c rune) bool { return c < ' ' && c != '\t' && c != '\n' || c == 0x7f }
 
@@ -173,8 +176,11 @@ func (e *entry) asCloned(value []byte) ([]byte, error) {
 	isOff := hasNoRule && !e.git.autoCRLF
 	isAuto := hasNoRule || text == "auto"
 	hasFilter := attribute("filter") != ""
+	hasEncoding := attribute("working-tree-encoding") != ""
 	switch {
-	case bytes.Equal(cloned, value), text == "unset", attribute("working-tree-encoding") != "", isAuto && slices.Contains(value, 0):
+	case hasEncoding && !isOff && text != "unset" && attribute("eol") == "" && encodedCRLF.Match(value):
+		return nil, errors.New("it has an encoding, and its line endings depend on the system; set eol=lf or eol=crlf in .gitattributes")
+	case bytes.Equal(cloned, value), text == "unset", hasEncoding, isAuto && slices.Contains(value, 0):
 		return value, nil
 	case isOff && e.hasInIndex(stored): // as in a checkout from Windows that is read in WSL or in a container
 		return nil, errors.New("only its line endings differ from Git's; run git config core.autocrlf true, or git add to keep them")
