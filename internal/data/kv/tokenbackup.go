@@ -101,6 +101,11 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 // milliseconds. It is 0 if there was none since the state was read from a snapshot.
 func (s *State) TokensChanged() int64 { return s.tokensChanged }
 
+// TokenHash returns a digest of the tokens, users, roles and revocations. It is 0 in a new state.
+func (s *State) TokenHash() uint64 {
+	return s.tokens.revoked.foldInto(s.tokens.sum + s.tokens.revision)
+}
+
 // restoreTokens creates the tokens of a backup whose names are not in use. They cannot be created one by one, because
 // the first one would lock out an anonymous sender.
 func (s *State) restoreTokens(c *Command, index uint64) Result {

@@ -14,6 +14,7 @@ type Summary struct {
 	History                     api.HistoryStatus
 	AwaitsRestore, AwaitsSkip   bool
 	TokensChanged               int64 // see kv.State.TokensChanged
+	TokenHash                   uint64
 }
 
 func summarize(st *kv.State) Summary {
@@ -31,6 +32,7 @@ func summarize(st *kv.State) Summary {
 		AwaitsRestore: st.AwaitsRestore(),
 		AwaitsSkip:    st.AwaitsSkip(),
 		TokensChanged: st.TokensChanged(),
+		TokenHash:     st.TokenHash(),
 	}
 }
 

@@ -43,7 +43,7 @@ const interval = time.Minute
 type Schedule struct {
 	Dir        string
 	DefaultDir string // the directory for backups in the data directory, whether or not it is Dir
-	Staging    string // directory on Disk for a backup until it is uploaded
+	Staging    string // directory on Disk for a backup until it is uploaded, and for tokenAgeFile
 	Every      time.Duration
 	Timeout    time.Duration // how long to wait until Store has the current data
 	Keep       int           // number of the newest files to keep; at least 1
@@ -137,6 +137,7 @@ func (s *Schedule) Run(ctx context.Context) {
 	var pausedUntil time.Time
 	watchdog := time.AfterFunc(s.Every+hangTime, func() { writeTask.Report(s.Log, errHung) })
 	defer watchdog.Stop()
+	s.readTokenAge()
 	s.stagger(ctx)
 	for ctx.Err() == nil {
 		watchdog.Reset(s.Every + hangTime)
@@ -397,7 +398,7 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.extras.savedTokens = data.TokensChanged
+	s.noteTokens(data, f.Time.Truncate(time.Second)) // as in its name
 	s.verified.file = f
 	s.verified.secrets = secrets
 	if !InBucket(f.Name) {

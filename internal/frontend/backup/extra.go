@@ -18,18 +18,14 @@ import (
 	"pontoon/internal/frontend"
 )
 
-const (
-	// extraBytesPerDay limits the extra backups of a whole cluster. It allows 1 MiB a minute, and leaves a margin to the
-	// documented 1.5 GiB for changes of size.
-	extraBytesPerDay = 24 * 60 << 20
-	// tokenMargin covers the time between the proposal of a command and its commit, and the difference between clocks.
-	tokenMargin = 10 * time.Second
-)
+// extraBytesPerDay limits the extra backups of a whole cluster. It allows 1 MiB a minute, and leaves a margin to the
+// documented 1.5 GiB for changes of size.
+const extraBytesPerDay = 24 * 60 << 20
 
 // extras is what a member remembers between its checks.
 type extras struct {
-	attempt     file  // the latest extra backup that this process has begun; a failed upload counts against the limit, too
-	savedTokens int64 // replica.Summary.TokensChanged before the latest backup of this process
+	attempt file // the latest extra backup that this process has begun; a failed upload counts against the limit, too
+	tokens  tokenAge
 	// Only keys with leases have changed between these two revisions, so that part of the history is read only once.
 	leasedFrom, leasedTo int64
 }
@@ -102,11 +98,10 @@ func (s *Schedule) countWriters(files []file) int64 {
 
 // hasChanged reports whether a token, or a key without a lease, may have changed since a backup.
 func (s *Schedule) hasChanged(ctx context.Context, since file, data replica.Summary) (bool, error) {
-	x := &s.extras
-	// Tokens have no revisions, so only the time shows whether the backup of another process has a change.
-	if data.TokensChanged != x.savedTokens && time.UnixMilli(data.TokensChanged).Add(tokenMargin).After(since.Time) {
+	if s.lacksTokens(since, data) {
 		return true, nil
 	}
+	x := &s.extras
 	if x.leasedFrom != since.Revision {
 		x.leasedFrom = since.Revision
 		x.leasedTo = since.Revision
@@ -139,8 +134,8 @@ func (s *Schedule) writeExtra(ctx context.Context, data replica.Summary) error {
 	if err != nil {
 		return err
 	}
-	s.extras.savedTokens = data.TokensChanged
 	f.Time = f.Time.UTC().Truncate(time.Second) // as in its name
+	s.noteTokens(data, f.Time)
 	s.lastExtra.Store(f.Backup)
 	s.Log.Debug("extra backup written", zap.String("file", f.Name))
 	s.prune(ctx, s.listed, f)

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -52,6 +53,8 @@ func newChangingCluster(members int, bytes int64) *changingCluster {
 var (
 	putKey    = kv.Command{Op: kv.OpPut, Key: "k"}
 	putLeased = kv.Command{Op: kv.OpPut, Key: "leased", TTL: time.Minute}
+
+	createToken = kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "web"}}
 )
 
 func (c *changingCluster) do(commands ...kv.Command) {
@@ -73,7 +76,13 @@ func (c *changingCluster) Leader() uint64 {
 func (c *changingCluster) Summary() replica.Summary {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return replica.Summary{Keys: 1, Bytes: c.bytes, Revision: c.mu.state.Revision(), TokensChanged: c.mu.state.TokensChanged()}
+	return replica.Summary{
+		Keys:          1,
+		Bytes:         c.bytes,
+		Revision:      c.mu.state.Revision(),
+		TokensChanged: c.mu.state.TokensChanged(),
+		TokenHash:     c.mu.state.TokenHash(),
+	}
 }
 
 func (c *changingCluster) History(context.Context, frontend.ReadOptions) (history.History, error) {
@@ -110,7 +119,6 @@ func (c *changingCluster) schedule(id uint64, dir string) *Schedule {
 
 // A change is backed up within a minute, and only once, even if the leader changes or the members restart meanwhile.
 func TestChangesThatCauseAnExtraBackup(t *testing.T) {
-	token := kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "web"}}
 	for name, row := range map[string]struct {
 		commands []kv.Command
 		want     int
@@ -119,7 +127,7 @@ func TestChangesThatCauseAnExtraBackup(t *testing.T) {
 		"delete":               {[]kv.Command{{Op: kv.OpDelete, Key: "k"}}, 1},
 		"a key gains a TTL":    {[]kv.Command{{Op: kv.OpPut, Key: "k", TTL: time.Hour}}, 1},
 		"erased history":       {[]kv.Command{putKey, {Op: kv.OpEraseHistory}}, 1},
-		"token":                {[]kv.Command{token}, 1},
+		"token":                {[]kv.Command{createToken}, 1},
 		"user":                 {[]kv.Command{{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.AddUser, User: "u"}}}, 1},
 		"a lease begins, ends": {[]kv.Command{putLeased, {Op: kv.OpDelete, Key: "leased"}}, 0},
 	} {
@@ -128,6 +136,7 @@ func TestChangesThatCauseAnExtraBackup(t *testing.T) {
 				c := newChangingCluster(3, 1<<10)
 				c.term = 10*time.Minute + 10*time.Second
 				dir := t.TempDir()
+				dataDirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 				var members []*Schedule
 				start := func() (stop func()) {
 					ctx, cancel := context.WithCancel(t.Context())
@@ -135,6 +144,7 @@ func TestChangesThatCauseAnExtraBackup(t *testing.T) {
 					members = nil
 					for _, m := range c.members {
 						s := c.schedule(m.ID, dir)
+						s.Staging = dataDirs[m.ID-1]
 						members = append(members, s)
 						running.Go(func() { s.Run(ctx) })
 					}
@@ -163,6 +173,54 @@ func TestChangesThatCauseAnExtraBackup(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A snapshot does not say when the tokens have changed.
+func TestTokenChangeInASnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newChangingCluster(1, 1<<10)
+		dir := t.TempDir()
+		dataDir := t.TempDir()
+		for i, step := range []struct {
+			commands []kv.Command
+			uploads  int
+		}{
+			{[]kv.Command{createToken}, 1},
+			{nil, 1},
+			{[]kv.Command{{Op: kv.OpAuth, Auth: &kv.AuthChange{Op: kv.AddUser, User: "u"}}}, 2},
+			{nil, 2},
+		} {
+			c.do(step.commands...)
+			var snapshot bytes.Buffer
+			err := kv.WriteSnapshot(&snapshot, nil, c.mu.state)
+			must(t, err)
+			_, c.mu.state, err = kv.ReadSnapshot(&snapshot)
+			must(t, err)
+
+			s := c.schedule(1, dir)
+			s.Staging = dataDir
+			run(t, s, 10*time.Minute)
+			if got := c.uploads(); got != step.uploads {
+				t.Errorf("%d backups after start %d, want %d", got, i+1, step.uploads)
+			}
+		}
+	})
+}
+
+// Another member's slow upload can appear after an extra backup, and sort after it, although it has begun earlier.
+func TestTokenChangeDuringAnotherBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newChangingCluster(1, 1<<10)
+		s := c.schedule(1, t.TempDir())
+		s.Staging = t.TempDir()
+		run(t, s, 10*time.Minute)
+		c.do(createToken)
+		run(t, s, 2*time.Minute)
+		write(t, s.Dir, named(3, "000959"))
+		if got := run(t, s, 10*time.Minute); !IsExtra(got[len(got)-1]) || c.uploads() != 3 {
+			t.Errorf("after %d backups, the files are %q; want 3 backups, and an extra one last", c.uploads(), got)
+		}
+	})
 }
 
 // The default directory is lost with the data, and a full disk has no room to spare.

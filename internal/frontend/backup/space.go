@@ -32,7 +32,8 @@ var errNoRoom = fmt.Errorf("%w: a backup would take space that the log, snapshot
 // Usage measures the backups on the data's disk that this member may delete. It may be called while Run is running.
 func (s *Schedule) Usage(ctx context.Context) space.Backups {
 	files, err := s.onDataDisk(ctx)
-	measureTask.Report(s.Log, err)                                                    // files that cannot be listed count as those of other programs
+	measureTask.Report(s.Log, err) // files that cannot be listed count as those of other programs
+
 	files = slices.Concat(filter(files, file.isExtra), filter(files, file.isRegular)) // extra backups are deleted first
 	s.measured = files
 
