@@ -83,6 +83,9 @@ func (p *Planner) showValues(group *api.PlanKeys, old *Version, now *record.Entr
 	}
 	p.tried[group]++
 	size := len(old.Key) + len(old.Value) + len(now.Value)
+	if old.Key == p.Start { // so that a client can read values of any size, one key at a time
+		size = 0
+	}
 	if p.tried[group] > maxValueKeys || p.shown[group]+size > maxValuesBytes {
 		return
 	}

@@ -100,3 +100,13 @@ func TestPlanValuesAreLimited(t *testing.T) {
 		t.Errorf("got the values of %q, want %q", &got, want)
 	}
 }
+
+func TestPlanHasValuesOfStart(t *testing.T) {
+	p := Planner{Start: "b"}
+	for _, key := range []string{"a", "b", "c"} {
+		p.Add(&Version{Key: key, Value: make([]byte, 2*maxValuesBytes), Exists: true}, &record.Entry{})
+	}
+	if len(p.Plan.Values) != 1 || p.Plan.Values[0].Key != "b" {
+		t.Errorf("the plan has the values of %d keys, want only those of its start", len(p.Plan.Values))
+	}
+}
