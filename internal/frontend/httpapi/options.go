@@ -192,6 +192,9 @@ func (c *Call) parseQuery(takes optionSet) error {
 	if c.r.URL.RawQuery == "" {
 		return nil
 	}
+	if c.route.path == "/" && strings.Contains(c.r.Header.Get("Accept"), "text/html") {
+		return nil // other programs add options to links, and the console has none
+	}
 	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
 		if piece == "" {
 			continue
