@@ -3,10 +3,15 @@
 package console
 
 import (
+	"fmt"
+	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/chromedp/chromedp/kb"
+
+	"pontoon/tests/internal/harness"
 )
 
 const allKeys = `{"prefix":"","access":"write"}`
@@ -102,4 +107,135 @@ func TestConsoleLoginWithFailedMembers(t *testing.T) {
 	b.waitForText("#token-error", "This token could not be checked")
 	b.logIn(token)
 	b.waitForText("#list .row", "secret")
+}
+
+// countCacheHits counts in window.name how often a page has come from the back/forward cache.
+const countCacheHits = "addEventListener('pageshow', event => { if (event.persisted) window.name += 'x'; })"
+
+// disableCache keeps a page out of the back/forward cache, which takes none that has asked to lock the keyboard.
+const disableCache = "navigator.keyboard.lock().catch(() => {})"
+
+// otherSite returns the address of a page that is not a console.
+func otherSite(t *testing.T) string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, "<!doctype html><p>Another site")
+	}))
+	t.Cleanup(server.Close)
+	return "http://localhost:" + harness.Port(server.URL)
+}
+
+// wantLoggedOut waits for the login form with an explanation, and checks that the page has no token and no value.
+func (b *tab) wantLoggedOut(explanation string) {
+	b.t.Helper()
+	b.waitFor("document.querySelector('#token-error')?.innerText.includes(" + quote(explanation) + ") && " +
+		"document.body.classList.contains('locked')")
+	b.want("sessionStorage.length === 0 && !document.querySelector('#token').value && !" + find("button", "Log out"))
+	b.wantNoData("a stored value")
+}
+
+// Back does not undo Log out, whether the earlier page comes from the cache or is loaded again.
+func TestConsoleBackAfterLogout(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		logoutHost string // localhost has its own storage, like another member
+		isCached   bool
+	}{
+		"same address":             {"127.0.0.1", true},
+		"another address":          {"localhost", true},
+		"another address no cache": {"localhost", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			member := consoleCluster(t, 1).Procs[1]
+			token := adminToken(member)
+			member.As(token).Put("k", "a stored value")
+			site := otherSite(t)
+			b := newTab(t, 1280, 800, countCacheHits)
+			b.open(member.URL + "/#keys/k")
+			b.logIn(token)
+			b.waitForText("#content", "a stored value")
+			if !c.isCached {
+				b.waitFor(disableCache)
+			}
+			b.open(site)
+			b.open("http://" + c.logoutHost + ":" + harness.Port(member.URL) + "/#keys/k")
+			if c.logoutHost == "localhost" {
+				b.logIn(token)
+			}
+			b.waitForText("#content", "a stored value")
+			b.click("#log-out", "Log out")
+			b.waitForText("#locked", "requires a token")
+
+			b.eval("history.go(-2)")
+			b.wantLoggedOut("Your login has ended")
+			b.want(fmt.Sprint("window.name.includes('x') === ", c.isCached))
+
+			b.open(site)
+			b.open(member.URL + "/#keys/k")
+			b.wantLoggedOut("")
+			b.logIn(token)
+			b.waitForText("#content", "a stored value")
+		})
+	}
+}
+
+// A login after a failover stays at the page's own member if that has recovered. Otherwise, the next form says why.
+func TestConsoleLoginAfterFailover(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	token := adminToken(s.Procs[1])
+	admin := s.Procs[1].As(token)
+	admin.Put("k", "a stored value")
+	admin.CreateToken("anonymous", `{"prefix":"public/","access":"read"}`)
+	b := newTab(t, 1280, 800)
+	failOver := func() {
+		b.waitForLinks(2)
+		s.Kill(1)
+		b.waitForText("#notice", "This page now uses member")
+	}
+	b.open(s.Procs[1].URL + "/#login")
+	failOver()
+	s.Start(1)
+	s.Procs[1].WaitForStatus(http.StatusOK, "GET", "/readyz", "")
+	b.logIn(token)
+	b.waitForText("#list .row", "a stored value")
+	b.want("location.origin === " + quote(s.Procs[1].URL))
+
+	b.waitFor("location.hash = 'login'")
+	failOver()
+	b.logIn(token)
+	b.wantLoggedOut("Enter your token again")
+	b.checkLegible()
+	b.logIn("ptn_wrong_0")
+	b.wantLoggedOut("This token does not work")
+	b.logIn(token)
+	b.waitForText("#list .row", "a stored value")
+}
+
+// If the browser stays on the page instead of opening another member's console, the next login is not lost.
+func TestConsoleLoginAfterStaying(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	token := adminToken(s.Procs[1])
+	admin := s.Procs[1].As(token)
+	admin.Put("k", "a stored value")
+	admin.CreateToken("anonymous", `{"prefix":"public/","access":"read"}`)
+	b := newTab(t, 1280, 800, `navigation.addEventListener('navigate', event => {
+		if (event.destination.url.startsWith(location.origin)) return;
+		event.preventDefault();
+		window.hasStayed = true;
+	})`)
+	b.open(s.Procs[1].URL)
+	b.waitForLinks(2)
+	s.Kill(1)
+	b.waitForText("#notice", "This page now uses member")
+	b.click("#log-in", "Log in")
+	b.waitFor("window.hasStayed")
+
+	s.Start(1)
+	s.Procs[1].WaitForStatus(http.StatusOK, "GET", "/readyz", "")
+	b.eval("import('/ui/lib.js').then(lib => Object.assign(lib.currentMember, {id: 1, url: ''})), true")
+	b.waitForText("#source", "member 1")
+	b.click("#log-in", "Log in")
+	b.logIn(token)
+	b.waitForText("#list .row", "a stored value")
 }

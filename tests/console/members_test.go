@@ -97,6 +97,10 @@ func TestConsoleAddLostResponse(t *testing.T) {
 	b.fill("#peer", s.Peer(2))
 	b.click("#ask button", "Add")
 	b.waitForText("#ask", "choose Add again")
+	b.fill("#peer", s.Procs[1].URL)
+	b.click("#ask button", "Add")
+	b.waitForText("#ask", "This is the client URL of member 1")
+	b.fill("#peer", "https://"+harness.Address(s.Peer(2)))
 	b.click("#ask button", "Add")
 	b.waitForText("#ask .key", fmt.Sprintf("--id 2 --join --cluster 1=%s,2=%s", s.Peer(1), s.Peer(2)))
 }
@@ -126,7 +130,8 @@ func TestConsoleAwaitedRestore(t *testing.T) {
 		b := newTab(t, width, phoneHeight, script)
 		b.open(member.URL + "/#keys/k")
 		b.waitForText("#awaiting", "awaits its restore")
-		b.waitForText("#awaiting", "pontoon restore FILE")
+		b.waitForText("#awaiting", "pontoon restore FILE --endpoints "+member.URL)
+		b.waitForText("#awaiting", "pontoon restore --empty --endpoints "+member.URL)
 		b.want("[...document.querySelectorAll('main, #source, #notice')].filter(e => e.checkVisibility()).length === 1")
 		b.checkLegible()
 		tabs = append(tabs, b)
@@ -138,4 +143,17 @@ func TestConsoleAwaitedRestore(t *testing.T) {
 		b.waitForText("#content", "restored")
 		b.wantNoText("awaits its restore")
 	}
+}
+
+// If the member stops, the page does not pretend that the cluster has opened.
+func TestConsoleAwaitedRestoreStopped(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	member := harness.NewCluster(t, 1).Spawn(1, "--await-restore")
+	member.WaitReady()
+	b := newTab(t, 1280, 800)
+	b.open(member.URL)
+	b.waitForText("#awaiting", "awaits its restore")
+	member.Kill()
+	b.waitForText("#awaiting", "The member is not responding")
 }

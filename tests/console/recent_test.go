@@ -92,7 +92,7 @@ func TestConsoleOnlyDeletes(t *testing.T) {
 		member.Put(fmt.Sprint("folder", i, "/key"), "x")
 	}
 	b.waitForText("#actions li:first-child", "wrote folder59/key")
-	b.waitForText("#recent-note", "Older changes are not shown")
+	b.waitForText("#older", "Older changes")
 	b.waitFor("!" + undoButton("jobs/"))
 
 	b.click("#only-deletes", "")

@@ -7,7 +7,11 @@ import (
 	"net/http"
 	"testing"
 
+	"github.com/chromedp/cdproto/security"
+	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"pontoon/tests/internal/harness"
 )
 
 // Tokens can be listed and revoked with the keyboard. Revoking the page's own token ends its login.
@@ -150,4 +154,53 @@ func TestConsoleChangesWaitForRights(t *testing.T) {
 	b.release()
 	b.click("#changes button", "Tokens")
 	b.waitForText("#tokens", "admin (this login)")
+}
+
+// With a cluster secret, the only token with all rights can revoke itself.
+func TestConsoleRevokeLastToken(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	s := harness.NewCluster(t, 1)
+	rootToken := s.RootToken(s.NewSecret())
+	s.Start(1)
+	token := adminToken(s.Procs[1].As(rootToken))
+	b := newTab(t, 1280, 800)
+	ignore := security.SetIgnoreCertificateErrorsParams{Ignore: true}
+	_, err := chromedp.Call(b.ctx, security.SetIgnoreCertificateErrors, ignore)
+	harness.Must(t, err)
+	b.open(s.Procs[1].URL + "/#cluster")
+	b.logIn(token)
+	b.click("#changes button", "Tokens")
+	b.click("#tokens button", "Revoke")
+	b.waitForText("#ask .warning", "ends your login")
+	b.click("#ask button", "Revoke")
+	b.wantLoggedOut("")
+	s.Procs[1].As(token).Want(http.StatusUnauthorized, "GET", "/v1/whoami", "")
+}
+
+// A new token can expire, and a long list of tokens keeps its place after a revocation.
+func TestConsoleTokenDialogs(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	token := adminToken(member)
+	for i := range 30 {
+		member.As(token).CreateToken(fmt.Sprint("job", 10+i), allKeys)
+	}
+	b := newTab(t, phoneWidth, phoneHeight, useToken(token))
+	b.open(member.URL + "/#cluster")
+	b.click("#changes button", "Create a token")
+	b.waitFor("document.activeElement.placeholder === 'web'")
+	b.press("zeta")
+	b.selectOption("#ask label:last-of-type select", "after 30 days")
+	b.checkLegible()
+	b.click("#ask button", "Create")
+	b.waitForText("#ask .key", "ptn_zeta")
+	b.click("#ask button", "Close")
+
+	b.click("#changes button", "Tokens")
+	b.waitForText("#tokens li:last-child", "expires in 30 days")
+	b.click("#tokens li:nth-child(25) button", "Revoke")
+	b.waitForText("#ask", "Revoke this token?")
+	b.click("#ask button", "Revoke")
+	b.waitFor("document.activeElement.matches('#tokens li:nth-child(25)') && document.querySelector('#ask').scrollTop > 0")
 }

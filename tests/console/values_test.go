@@ -71,18 +71,22 @@ func TestConsoleBinaryValues(t *testing.T) {
 	b.waitForText("#content", "k8s\nPod\n"+html+"\nZürich\nnginx:1.26")
 	b.waitForText("#value", "Not plain text")
 	b.shortcut("e")
-	if b.eval("document.querySelectorAll('#editor, .history button, main img').length") != "0" {
+	if b.eval("!document.querySelector('#editor, main img') && !"+find(".history button", "Restore")) != "true" {
 		t.Error("a binary value can be edited, or was interpreted as HTML")
 	}
 
 	member.Put("pod", pod+"nginx:1.26\xff")
 	member.Put("pod", pod+"nginx:1.27\xff")
+	b.waitForText(".facts", "written 4 times")
+	b.click(".history li:nth-child(1) button", "Show strings")
+	b.click(".history li:nth-child(2) button", "Show strings")
 	b.waitForText(".history", "only unreadable bytes differ")
 	b.waitForText(".history ins", "nginx:1.27")
 	b.click(".formats label", "Hex")
 	b.waitForText("#content", "6b 38 73 00")
 
 	b.click("#undo", "Undo changes")
+	b.click("#undo-plan button", "Show strings")
 	b.waitForText("#undo-plan del", "nginx:1.27")
 	b.waitForText("#undo-plan ins", "nginx:1.26")
 	b.click("#ask button", "Undo")
@@ -93,7 +97,13 @@ func TestConsoleBinaryValues(t *testing.T) {
 func TestConsoleDifferences(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
-	b.eval("import('/ui/formats.js').then(formats => window.diff = formats.diff), true")
+	b.eval(`import('/ui/formats.js').then(formats => window.diff = (before, after) => {
+		const view = document.createElement('div');
+		view.append(...formats.diff(before, after));
+		if (view.lastChild.textContent !== 'Show strings') return [...view.children];
+		view.lastChild.click();
+		return [...view.children].slice(1);
+	}), true`)
 	b.waitFor("window.diff")
 	for _, row := range []struct{ before, after, want string }{ // the values are JavaScript expressions
 		{`'{"a":1}'`, `'{ "a" : 1 }'`, "Only the formatting differs"},

@@ -24,7 +24,7 @@ export function changeLink(request) {
 
 // requestOfLink is the inverse of changeLink. It returns '' for other addresses.
 export function requestOfLink(link) {
-  const [, revisions, filter = ''] = link.match(/^#changes\/(\d+(?:-\d+)?)(?:\?([^#]*))?$/) ?? [];
+  const [, revisions, filter = ''] = link.match(/^#changes\/([1-9]\d*(?:-[1-9]\d*)?)(?:\?([^#]*))?$/) ?? [];
   return revisions ? [`change=${revisions}`, ...filter.split('&').filter(isFilter)].join('&') : '';
 }
 

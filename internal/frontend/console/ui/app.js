@@ -4,6 +4,7 @@ import './guards.js';
 import {drawChange} from './changeview.js';
 import {latestWriteRate, takeSample} from './charts.js';
 import {drawCluster} from './cluster.js';
+import {endpointsFlag} from './command.js';
 import {confirmLeaving, drawNewKeyButton, newKey} from './editor.js';
 import {updateElection} from './election.js';
 import {updateExpiry} from './facts.js';
@@ -230,10 +231,13 @@ async function updateMemberList() {
 // drawAwaitedRestore replaces the views with the next step while the cluster serves nothing but a restore.
 function drawAwaitedRestore(isAwaited) {
   $('awaiting').hidden = !isAwaited;
+  for (const flag of $('awaiting').querySelectorAll('.endpoints')) setText(flag, endpointsFlag());
+  setText($('awaiting-error'), '');
 }
 
 async function onUpdateError(error) {
-  drawAwaitedRestore(error.code === 'awaiting_restore');
+  if (error.silent) setText($('awaiting-error'), 'The member is not responding. Check that it is running.');
+  else drawAwaitedRestore(error.code === 'awaiting_restore');
   if (error.code === 'awaiting_restore') return;
   const isBug = !error.silent && !error.status;
   if (isBug) reportError(error);

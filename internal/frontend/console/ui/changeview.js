@@ -34,13 +34,16 @@ const headings = [
 
 let shownRequest = ''; // the query for /v1/undo that selects the change; empty while the view is closed
 
-// drawChange shows the change that the URL names, or closes the view if the URL names none.
+// drawChange shows the change that the URL names, or closes the view if the URL names none. A key only hides the view,
+// so that Back returns to the same place.
 export function drawChange() {
   const request = requestOfLink(location.hash);
-  if (request === shownRequest) return;
+  const returns = !!request && $('change').hidden;
+  $('change').hidden = !request;
+  if (returns) $('change').focus({preventScroll: true});
+  if (request === shownRequest || location.hash.startsWith('#keys/')) return;
   const previous = shownRequest;
   shownRequest = request;
-  $('change').hidden = !request;
   $('change-content').replaceChildren();
   if (previous) interruptLongRead();
   if (request) load(request);
@@ -91,6 +94,7 @@ function describe(plan, request, source) {
   const parts = [
     el('div', {className: 'bar title'}, title, undo),
     el('p', {className: 'quiet'}, ...facts.map(fact => el('bdi', {}, fact))),
+    ...describeHidden(action, request),
     ...(plan.warnings ?? []).map(warning),
     ...describeKeys(plan, source),
   ];
@@ -100,6 +104,35 @@ function describe(plan, request, source) {
   const effect = isSeries ? 'had the same value before and after these revisions' : 'kept the same value';
   if (sameCount > 0) parts.push(el('p', {className: 'quiet'}, `${plural(sameCount, 'key')} ${effect}.`));
   return parts;
+}
+
+/**
+ * describeHidden returns a warning if a filter hides a part of a change. A series is defined by its keys, so they are
+ * not such a filter. The number of hidden keys follows when it is known.
+ * @param {Action} action
+ * @param {string} request
+ * @returns {HTMLElement[]}
+ */
+function describeHidden(action, request) {
+  const isSeries = action.first_revision < action.last_revision;
+  const isFiltered = request.includes(isSeries ? '&events=' : '&');
+  if (!isFiltered) return [];
+
+  const whole = `${request.split('&')[0]}${isSeries ? '&match=*' : ''}`;
+  const text = el('span', {}, 'A filter may hide other keys of this change. ');
+  const view = el('p', {className: 'warning'}, text, el('a', {href: changeLink(whole)}, 'Show all keys'));
+  /** @type {(plan: {change?: Action} | null) => void} */
+  const drawCount = plan => {
+    if (!plan?.change) return;
+    const hiddenCount = plan.change.written + plan.change.deleted - action.written - action.deleted;
+    const total = `${isSeries ? 'these revisions' : 'this revision'} ${effectOf({...plan.change, prefix: ''})}`;
+    text.textContent = `A filter hides ${plural(hiddenCount, 'key')}: in all, ${total}. `;
+    view.hidden = !hiddenCount;
+  };
+  longRead(`/v1/undo?${whole}&leased=true`, () => request === shownRequest).then(drawCount, error =>
+    text.append(`Could not count them: ${explainError(error)} `),
+  );
+  return [view];
 }
 
 /**

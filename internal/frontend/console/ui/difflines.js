@@ -12,6 +12,8 @@ import {changedLines} from './linediff.js';
 
 const contextLines = 3; // on each side of a change
 const expansionFactor = 100; // how many times as many lines a click shows
+const maxRunLength = 1000; // longer parts of a line are abridged
+const keptRunLength = 100; // characters at each end of an abridged part
 
 /**
  * drawLines returns the elements for at most limit changed lines, and a button that shows more. It returns no elements
@@ -68,14 +70,27 @@ function drawPart(lines, limit) {
   const changeCount = lines.filter(line => line.tag !== 'div').length;
   const moreCount = Math.min(changeCount, limit * expansionFactor) - changes.size;
   if (!moreCount) return elements;
-  const button = el('button', {type: 'button', className: 'plain'}, `Show ${plural(moreCount, 'more line')}`);
-  button.onclick = () => {
+  const button = revealButton(`Show ${plural(moreCount, 'more line')}`, () => {
     for (const element of elements) element.remove();
-    for (const element of drawPart(lines, limit * expansionFactor)) button.before(element);
+    return drawPart(lines, limit * expansionFactor);
+  });
+  return [...elements, button];
+}
+
+/**
+ * revealButton returns a button that replaces itself with the result of draw.
+ * @param {string} label
+ * @param {() => (Node | string)[]} draw
+ * @returns {HTMLElement}
+ */
+export function revealButton(label, draw) {
+  const button = el('button', {type: 'button', className: 'plain'}, label);
+  button.onclick = () => {
+    for (const node of draw()) button.before(node);
     Object.assign(button.parentElement ?? button, {tabIndex: -1}).focus({preventScroll: true}); // for the keyboard
     button.remove();
   };
-  return [...elements, button];
+  return button;
 }
 
 /**
@@ -123,7 +138,7 @@ function withContext(lines, changes) {
  * @returns {HTMLElement}
  */
 function drawLine({text, tag, other}) {
-  if (other === undefined) return el(tag, {}, text);
+  if (other === undefined) return el(tag, {}, ...abridge(text));
   const own = [...text]; // code points, so that no character is split
   const theirs = [...other];
   const shorter = Math.min(own.length, theirs.length);
@@ -133,6 +148,20 @@ function drawLine({text, tag, other}) {
   while (head + tail < shorter && own.at(-1 - tail) === theirs.at(-1 - tail)) tail++;
 
   const end = own.length - tail;
-  const mark = el('mark', {}, escapeInvisible(own.slice(head, end).join('')));
-  return el(tag, {}, own.slice(0, head).join(''), mark, own.slice(end).join(''));
+  const mark = el('mark', {}, ...abridge(escapeInvisible(own.slice(head, end).join(''))));
+  return el(tag, {}, ...abridge(own.slice(0, head).join('')), mark, ...abridge(own.slice(end).join('')));
+}
+
+/**
+ * abridge replaces the middle of a long text with a button that shows it.
+ * @param {string} text
+ * @returns {(Node | string)[]}
+ */
+function abridge(text) {
+  if (text.length <= maxRunLength) return [text];
+  const characters = [...text];
+  const start = characters.splice(0, keptRunLength).join('');
+  const end = characters.splice(-keptRunLength).join('');
+  const label = ` … ${plural(characters.length, 'more character')} … `;
+  return [start, revealButton(label, () => [text.slice(start.length, -end.length)]), end];
 }

@@ -1,6 +1,6 @@
 // Values as text, readable strings, JSON or hex, and the differences between two values.
 
-import {drawLines} from './difflines.js';
+import {drawLines, revealButton} from './difflines.js';
 import {el, formatSize, narrowScreen} from './lib.js';
 
 const maxShownBytes = 64 << 10; // how much of a value is shown as strings or hex
@@ -150,6 +150,16 @@ export function diff(before, after, maxLines = maxShownDiffLines) {
   const isSame = before && after && before.value === after.value && before.value_b64 === after.value_b64;
   if (isSame) return [note('Written again with the same value')];
 
+  const entries = [before, after].filter(Boolean);
+  if (!entries.some(isBinary)) return diffLines(before, after, maxLines);
+
+  // The strings in an image are noise, but those in a protobuf message are its fields.
+  const sizes = entries.map(entry => `${isBinary(entry) ? 'binary' : 'text'}, ${formatSize(bytesOf(entry).length)}`);
+  const button = revealButton('Show strings', () => diffLines(before, after, maxLines));
+  return [el('span', {className: 'quiet'}, `${sizes.join(' → ')} `), button];
+}
+
+function diffLines(before, after, maxLines) {
   const entries = [before, after].filter(Boolean);
   const split = splitterFor(entries);
   const lines = drawLines(before ? split(before) : [], after ? split(after) : [], maxLines);

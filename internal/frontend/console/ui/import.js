@@ -4,7 +4,7 @@
 import {ask, field, waitFor} from './dialog.js';
 import {describeError, el, getJSON, plural, query, warning} from './lib.js';
 import {interruptLongRead, longRead} from './longread.js';
-import {changesKeys, describeEffects} from './plan.js';
+import {changesKeys, describeEffects, describeOmissions} from './plan.js';
 import {applyPlan, showResult} from './undo.js';
 
 const request = 'restore=true&match=*&overwrite=true';
@@ -23,7 +23,7 @@ export async function importKeys() {
     try {
       const result = await applyPlan(`${request}&base=${plan.base}`, {body: file});
       const text = `Imported ${plural(result.put, 'key')} from ${file.name}.`;
-      showResult(result, text, result.put ? 'Undo this import' : '');
+      showResult(result, text, result.put ? 'Undo this import' : '', describeOmissions(plan));
       return;
     } catch (error) {
       if (error.code !== 'precondition_failed') {

@@ -40,8 +40,70 @@ export function describeKeys(plan, source) {
     .map(([name, heading]) => ({name, title: heading(plural(plan[name].count, 'key'))}));
   // The first group may fill the screen, so the totals and the warnings come before it.
   const totals = groups.length > 1 ? [el('p', {}, groups.map(({title}) => `${title}.`).join(' '))] : [];
-  const warnings = (plan.values ?? []).flatMap(values => warnOfBrokenJSON(values, source));
-  return [...totals, ...warnings, ...groups.map(({name, title}) => new Group(plan, source, name).draw(title))];
+  const check = new JSONCheck(plan, source);
+  const checkedSource = {...source, load: check.load};
+  return [...totals, check.view, ...groups.map(({name, title}) => new Group(plan, checkedSource, name).draw(title))];
+}
+
+// JSONCheck collects the warnings about invalid JSON from all values that are loaded, and says how many keys are left.
+class JSONCheck {
+  warnings = el('div', {className: 'warnings'});
+  progress = el('span');
+  button = el('button', {type: 'button', className: 'plain', onclick: () => this.checkAll()}, 'Check all');
+  rest = el('p', {className: 'quiet'}, this.progress, this.button);
+  view = el('div', {}, this.warnings, this.rest);
+  /** @type {Set<string>} */
+  checked = new Set();
+
+  /**
+   * @param {Plan} plan
+   * @param {Source} source
+   */
+  constructor(plan, source) {
+    this.plan = plan;
+    this.source = source;
+    this.add(plan);
+  }
+
+  /** @type {Source['load']} */
+  load = async (start, isWanted) => {
+    const part = await this.source.load(start, isWanted);
+    if (part) this.add(part);
+    return part;
+  };
+
+  /** @param {Plan} part */
+  add(part) {
+    for (const values of part.values ?? []) {
+      const isOverwritten = !versionsOf(values, this.source).includes(null);
+      if (!isOverwritten || this.checked.has(toKey(values.key))) continue;
+      this.checked.add(toKey(values.key));
+      this.warnings.append(...warnOfBrokenJSON(values, this.source));
+    }
+    const leftCount = this.plan.overwrite.count - this.checked.size;
+    this.progress.textContent = `Not checked for invalid JSON: ${plural(leftCount, 'key')}. `;
+    this.rest.hidden = !leftCount;
+    this.view.hidden = !leftCount && !this.warnings.hasChildNodes();
+  }
+
+  async checkAll() {
+    this.button.hidden = true;
+    try {
+      /** @type {Plan | null} */
+      let part = this.plan;
+      let start = '';
+      while (part && !this.rest.hidden) {
+        /** @type {string[]} */
+        const keys = (part.overwrite.items ?? []).map(keyOf).filter(key => key > start);
+        if (!keys.length) return; // the keys that are left have binary names
+        start = keys.find(key => !this.checked.has(key)) ?? keys[keys.length - 1];
+        part = await this.load(start, () => this.view.isConnected);
+      }
+    } catch (error) {
+      this.progress.append(`Could not load the values: ${explainError(error)} `);
+      this.button.hidden = false;
+    }
+  }
 }
 
 // Group shows one group of a plan.
@@ -167,15 +229,15 @@ class Group {
       row.output.replaceChildren(warning(`Could not load the values: ${explainError(error)}`), retry);
       return false;
     }
-    // The first key of a response has all of its space.
-    if (row.isPending) row.output.replaceChildren(note('Too large to show here: the values exceed 128 KiB'));
+    // A member sends the values of the first key whatever their size, unless it has an older version.
+    if (row.isPending) row.output.replaceChildren(note('Too large for this member to show'));
     row.isPending = false;
     return true;
   }
 
   /**
    * @param {Plan} part
-   * @param {boolean} warns false for the values whose warnings are at the top
+   * @param {boolean} warns false for the first values, which are close to the warnings at the top
    */
   drawValues(part, warns) {
     const valuesByKey = new Map(part.values?.map(values => [toKey(values.key), values]));

@@ -1,5 +1,9 @@
 // Logging in and out. The token changes only together with a reload, so that no data, dialog or request of one token
 // is left when the page uses another one.
+//
+// A page that the Back or Forward button returns to cannot tell whether the user has logged out since. Each address has
+// its own storage, and a page from the back/forward cache may read an outdated copy of it. So such a page ends its
+// login.
 
 import {ask} from './dialog.js';
 import {drafts, keepDraftsForReload} from './editor.js';
@@ -11,7 +15,17 @@ import {interruptWatch} from './subscription.js';
 
 const probeTimeoutMs = 7000;
 
+// explanations says why the page begins with the login form. The reason is in the address, as in #login/moved, or in
+// the state of the history entry.
+const explanations = new Map([
+  ['returned', 'Your login has ended, because this tab has left the page. Log in again.'],
+  ['moved', 'The previous member is unavailable, and a login applies to only one member. Enter your token again.'],
+  ['rejected', 'Your token does not work, and the previous member is unavailable. Log in with another token.'],
+]);
+
 const tokenInput = /** @type {HTMLInputElement} */ ($('token'));
+
+const isLoginAddress = () => location.hash.split('/')[0] === '#login';
 
 // isLocked reports whether the page shows only the login form, until it is loaded again.
 export const isLocked = () => document.body.classList.contains('locked');
@@ -22,10 +36,9 @@ export const isLocked = () => document.body.classList.contains('locked');
  */
 export function lock(problem) {
   if (isLocked()) return;
-  removeData();
   setText($('token-title'), 'This cluster requires a token');
-  showLoginForm(problem ? `This token does not work: ${problem}.` : '');
-  if (currentMember.url) leaveFor(currentMember.url);
+  endLogin(problem ? `This token does not work: ${problem}.` : '');
+  if (currentMember.url) isOwnConsoleUp(problem ? '#login/rejected' : '#login');
 }
 
 // removeData takes everything that the token could read out of the document.
@@ -49,37 +62,33 @@ export function showLoginForm(error) {
   tokenInput.focus();
 }
 
-// forgetLogin leaves only the login form.
-function forgetLogin() {
+/**
+ * endLogin leaves only the login form. The next login keeps the drafts.
+ * @param {string} explanation
+ */
+export function endLogin(explanation) {
   sessionStorage.removeItem('token');
-  tokenInput.value = '';
   $('log-out').hidden = true;
   removeData();
-  showLoginForm('');
+  showLoginForm(explanation);
 }
 
 /**
- * leaveFor opens the login form of another member. Each member's console has its own storage, so the token cannot
- * follow, and a logout there could not reach it.
- * @param {string} url
- */
-function leaveFor(url) {
-  addEventListener('pagehide', forgetLogin); // not at once, because the user may stay to save an edit
-  location.assign(`${url}/#login`);
-}
-
-/**
- * isOwnConsoleUp reports whether the page can be loaded again. If the page has failed over, or its member is gone, it
- * leaves for another member instead, or says that there is none.
+ * isOwnConsoleUp reports whether the page can be loaded again. If its member is gone, or has not recovered since a
+ * failover, it opens the login form of another member instead, or says that there is none. The token cannot follow, and
+ * a logout there could not reach it, so it is removed.
+ * @param {string} formHash the fragment of that form's address
  * @returns {Promise<boolean>}
  */
-async function isOwnConsoleUp() {
+async function isOwnConsoleUp(formHash) {
+  if (currentMember.url && !removedMember() && (await responds('/readyz'))) return true;
   const candidates = [[currentMember.id, currentMember.url], ...otherMembers()];
   for (const [id, url] of candidates) {
     const isRemoved = removedIDs.has(id) || (id !== 0 && id === removedMember());
-    if (isRemoved || !(await responds(url))) continue;
+    if (isRemoved || !(await responds(`${url}/ui/icon.svg`))) continue;
     if (!url || url === location.origin) return true;
-    leaveFor(url);
+    sessionStorage.removeItem('token');
+    location.assign(`${url}/${formHash}`);
     return false;
   }
   showLoginForm('You are not logged in, and no member is responding. Try again later.');
@@ -93,7 +102,7 @@ async function isOwnConsoleUp() {
  */
 async function responds(url) {
   const signal = AbortSignal.timeout(probeTimeoutMs);
-  const response = await fetch(`${url}/ui/icon.svg`, {mode: 'no-cors', cache: 'no-store', signal}).catch(() => null);
+  const response = await fetch(url, {mode: 'no-cors', cache: 'no-store', signal}).catch(() => null);
   return !!response && (response.ok || response.type === 'opaque');
 }
 
@@ -101,9 +110,10 @@ async function responds(url) {
 async function logIn(event) {
   event.preventDefault();
   const token = tokenInput.value.trim();
-  if (currentMember.status && !(await isOwnConsoleUp())) return; // without a status, the page knows no other member
+  // Without a status, the page knows no other member.
+  if (currentMember.status && !(await isOwnConsoleUp('#login/moved'))) return;
   sessionStorage.setItem('token', token);
-  if (location.hash === '#login') window.history.replaceState(null, '', $('to-keys').getAttribute('href'));
+  if (isLoginAddress()) window.history.replaceState(null, '', $('to-keys').getAttribute('href'));
   keepDraftsForReload();
   location.reload();
 }
@@ -114,14 +124,9 @@ async function logOut() {
     if ((await ask('Log out?', content, 'Keep editing', 'Log out')) !== 'Log out') return;
     drafts.clear();
   }
-  forgetLogin();
-  if (await isOwnConsoleUp()) location.reload();
-}
-
-// endLogin shows the login form after the user has revoked this page's token. The next login keeps the drafts.
-export function endLogin() {
-  forgetLogin();
-  showLoginForm('Your token has been revoked.');
+  tokenInput.value = '';
+  endLogin('');
+  if (await isOwnConsoleUp('#login')) location.reload();
 }
 
 // dropIgnoredToken ends a login that has no effect: a cluster without tokens accepts any text, and the token
@@ -139,35 +144,65 @@ function drawButtons() {
 }
 
 /**
- * onNoticeClick ends the login if this tab follows a link to the console of another member.
+ * onNoticeClick ends the login if this tab follows a link to the console of another member. If there are unsaved edits,
+ * the link opens another tab instead.
  * @param {MouseEvent} event
  */
 function onNoticeClick({target, ctrlKey, metaKey, shiftKey}) {
   const opensOtherTab = ctrlKey || metaKey || shiftKey;
   const isOtherConsole = target instanceof HTMLAnchorElement && target.origin !== location.origin;
-  if (isOtherConsole && !opensOtherTab) addEventListener('pagehide', forgetLogin);
+  if (!isOtherConsole || opensOtherTab || !sessionStorage.getItem('token')) return;
+  target.target = drafts.size ? '_blank' : '';
+  if (!drafts.size) endLogin('A login applies to only one member, so this one has ended.');
+}
+
+const hasHadLogin = () => !!(initialToken || sessionStorage.getItem('token'));
+
+// onPageHide removes what a page from the back/forward cache must not show, even for a moment.
+function onPageHide() {
+  tokenInput.value = '';
+  if (hasHadLogin()) removeData();
 }
 
 /**
- * onPageShow keeps the Back button from bringing back the data of a login that a later page in this tab has ended.
+ * onPageShow replaces a page from the back/forward cache if it has had a login, because its memory still has values.
  * @param {PageTransitionEvent} event
  */
 function onPageShow({persisted}) {
-  if (!persisted || !initialToken || sessionStorage.getItem('token') === initialToken) return;
-  removeData();
-  showLoginForm('');
+  if (!persisted || !hasHadLogin()) return;
+  window.history.replaceState('returned', '');
+  sessionStorage.removeItem('token');
+  drafts.clear();
+  location.reload();
 }
 
-// The address of the login form also ends an earlier login at this member, which a logout at another one cannot reach.
-if (location.hash === '#login') sessionStorage.removeItem('token');
+// isReturn reports whether Back or Forward has loaded this page. A tab that the browser had unloaded to save memory
+// reports the same type of navigation.
+function isReturn() {
+  const [navigation] = /** @type {PerformanceNavigationTiming[]} */ (performance.getEntriesByType('navigation'));
+  return navigation?.type === 'back_forward' && !Reflect.get(document, 'wasDiscarded');
+}
+
+// start ends a login that this page must not continue, before the first request. The address of the login form also
+// ends an earlier login at this member, which a logout at another one cannot reach.
+function start() {
+  if (isLoginAddress()) sessionStorage.removeItem('token');
+  let reason = isLoginAddress() ? location.hash.split('/')[1] : window.history.state;
+  if (isReturn() && sessionStorage.getItem('token')) reason = 'returned';
+  window.history.replaceState(null, '');
+  const explanation = explanations.get(reason);
+  if (explanation) endLogin(explanation);
+}
+
+start();
 const initialToken = sessionStorage.getItem('token');
 
 $('token-form').onsubmit = logIn;
 $('log-out').onclick = logOut;
-$('log-in').onclick = () => {
-  if (currentMember.url) leaveFor(currentMember.url);
-  else location.hash = 'login';
+$('log-in').onclick = async () => {
+  if (!currentMember.url || (await isOwnConsoleUp('#login'))) location.hash = 'login';
 };
 $('notice').onclick = onNoticeClick;
+addEventListener('pagehide', onPageHide);
 addEventListener('pageshow', onPageShow);
 drawButtons();

@@ -17,9 +17,14 @@ const state = {
   loading: false, // whether a request is in progress
   pauseEndMs: 0, // the performance.now() time before which no request is sent
   shownVersion: '', // the result of currentVersion when the rows were requested
+  // pages has an item for each step back from the newest rows: the last revision of the page, and the first revisions
+  // of the actions on newer pages. Such an action can begin before that revision, and must not appear again in part.
+  pages: [],
+  olderPage: null, // the item for the next step
 };
 
 const onlyDeletes = () => $('only-deletes').checked;
+const currentChoice = () => [onlyDeletes(), state.pages.at(-1)?.revision].join();
 const isDialogOpen = () => document.querySelector('dialog[open]') !== null;
 const isVisible = () => !document.hidden && $('recent').offsetParent !== null && !isDialogOpen();
 
@@ -27,7 +32,7 @@ const isVisible = () => !document.hidden && $('recent').offsetParent !== null &&
 // rows say "today".
 function currentVersion() {
   const {id, revision, history} = currentMember.status;
-  return [onlyDeletes(), id, revision, history?.since, new Date().toDateString()].join();
+  return [currentChoice(), id, revision, history?.since, new Date().toDateString()].join();
 }
 
 // updateRecent loads the list if it is visible and outdated, and the pause has ended.
@@ -56,11 +61,11 @@ const pauseAfterRequestMs = startMs => Math.max(minPauseMs, pauseFactor * (perfo
 async function load() {
   const version = currentVersion();
   const memberID = currentMember.id;
-  const wantsOnlyDeletes = onlyDeletes();
-  const isSameFilter = () => wantsOnlyDeletes === onlyDeletes();
-  const isWanted = () => isVisible() && memberID === currentMember.id && isSameFilter();
-  const list = await listActions({events: wantsOnlyDeletes ? 'delete' : undefined, limit: maxRows}, isWanted);
-  if (!list || !isSameFilter()) return false;
+  const choice = currentChoice();
+  const isWanted = () => isVisible() && memberID === currentMember.id && choice === currentChoice();
+  const events = onlyDeletes() ? 'delete' : undefined;
+  const list = await listActions({events, revision: state.pages.at(-1)?.revision, limit: maxRows}, isWanted);
+  if (!list || choice !== currentChoice()) return false;
   draw(list);
   state.shownVersion = version;
   return true;
@@ -73,21 +78,37 @@ function updateNow() {
   updateRecent();
 }
 
-$('only-deletes').onchange = () => {
+// showPage replaces the rows with those of the last of the pages, or with the newest rows if there are no pages.
+function showPage(pages) {
+  state.pages = pages;
   drawRows([]);
+  $('newer').hidden = !pages.length;
+  $('older').hidden = true;
   setText($('recent-note'), 'Loading…');
   updateNow();
-};
-
-function draw({items, since}) {
-  drawRows(items);
-  setText($('recent-error'), '');
-  setText($('recent-note'), `${describeEnd(items.length, since)} Keys with leases, such as locks, are not listed.`);
 }
 
-// describeEnd returns the sentence below a list of count rows. since is the start of the history, if it is known.
+$('only-deletes').onchange = () => showPage([]);
+$('newer').onclick = () => showPage(state.pages.slice(0, -1));
+$('older').onclick = () => showPage([...state.pages, state.olderPage]);
+$('pages').onclick = () => $('recent').focus(); // the button has disappeared
+
+function draw({items, since}) {
+  const isOnNewerPage = action => state.pages.some(page => page.newer.has(action.first_revision));
+  drawRows(items.filter(action => !isOnNewerPage(action)));
+  state.olderPage = {
+    revision: Math.min(...items.map(action => action.last_revision)) - 1,
+    newer: new Set(rows.keys()),
+  };
+  $('older').hidden = items.length < maxRows;
+  setText($('recent-error'), '');
+  const end = items.length < maxRows ? describeEnd(items.length + state.pages.length, since) : '';
+  setText($('recent-note'), `${end} Keys with leases, such as locks, are not listed.`);
+}
+
+// describeEnd returns the sentence below the last page. count is zero if no page has rows. since is the start of the
+// history, if it is known.
 function describeEnd(count, since) {
-  if (count === maxRows) return 'Older changes are not shown. To find them, use pontoon history.';
   const other = count ? 'other ' : '';
   const kind = onlyDeletes() ? 'deletes' : 'changes';
   const period = since ? ` since ${localTime(since)}` : '';

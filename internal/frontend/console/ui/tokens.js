@@ -19,6 +19,7 @@ import {parseSeconds, rights} from './rights.js';
  */
 
 const maxNameLength = 255;
+const expiryDays = [1, 30, 365];
 const anonymous = 'anonymous'; // the token that applies to requests without one
 const accessVerbs = {read: 'read', write: 'read and write', 'write-only': 'only write'};
 
@@ -26,6 +27,7 @@ const accessVerbs = {read: 'read', write: 'read and write', 'write-only': 'only 
 export async function listTokens() {
   /** @type {(signal: AbortSignal) => Promise<{tokens: Token[]}>} */
   const load = signal => getJSON('/v1/tokens', {signal});
+  let choice = '';
   while (true) {
     /** @type {{tokens: Token[]} | undefined} */
     const list = await waitFor('Tokens', 'Loading…', load);
@@ -34,13 +36,15 @@ export async function listTokens() {
       ? 'If the cluster has a secret, its root token is not listed, and cannot be revoked.'
       : 'No tokens have been created. To create one, use pontoon token create.';
     const rows = el('ol', {id: 'tokens'}, ...list.tokens.map(tokenRow));
-    const choice = await ask('Tokens', [rows, el('p', {className: 'quiet'}, note)]);
+    const previousPlace = choice && (rows.children[Number(choice)] ?? rows.lastChild);
+    if (previousPlace) Object.assign(previousPlace, {tabIndex: -1, autofocus: true});
+    choice = await ask('Tokens', [rows, el('p', {className: 'quiet'}, note)]);
     if (!choice) return;
 
     const token = list.tokens[Number(choice)];
     const isRevoked = await revoke(token);
     if (isRevoked && isCurrent(token)) {
-      endLogin();
+      endLogin('Your token has been revoked.');
       return;
     }
   }
@@ -115,7 +119,7 @@ async function revoke(token) {
 
 // createToken asks for a name and a grant, creates a token with them, and shows it.
 export async function createToken() {
-  const nameInput = el('input', {maxLength: maxNameLength, placeholder: 'web', required: true});
+  const nameInput = el('input', {maxLength: maxNameLength, placeholder: 'web', required: true, autofocus: true});
   const prefixInput = el('input', {placeholder: 'app/, or nothing for all keys'});
   const accessSelect = el(
     'select',
@@ -123,7 +127,14 @@ export async function createToken() {
     el('option', {value: 'read'}, accessVerbs.read),
     el('option', {value: 'write'}, accessVerbs.write),
   );
-  const fields = [field('Name', nameInput), field('Keys that start with', prefixInput), field('Access', accessSelect)];
+  const expirySelect = el('select', {}, el('option', {value: ''}, 'never'));
+  for (const days of expiryDays) expirySelect.add(new Option(`after ${plural(days, 'day')}`, `${24 * days}h`));
+  const fields = [
+    field('Name', nameInput),
+    field('Keys that start with', prefixInput),
+    field('Access', accessSelect),
+    field('Expires', expirySelect),
+  ];
   const created = await askAndSend('Create a token', fields, 'Create', () => {
     const name = nameInput.value.trim();
     if (name === anonymous) {
@@ -133,7 +144,8 @@ export async function createToken() {
       );
     }
     const grants = [{prefix: prefixInput.value, access: accessSelect.value}];
-    return getJSON('/v1/tokens', {method: 'POST', body: JSON.stringify({name, grants})});
+    const ttl = expirySelect.value || undefined;
+    return getJSON('/v1/tokens', {method: 'POST', body: JSON.stringify({name, grants, ttl})});
   });
   if (!created) return;
   const instruction = 'Copy the token now, because it is not shown again. If you lose it, revoke it under Tokens.';

@@ -25,6 +25,8 @@ import {
   describeCandidateBackup,
   describeCandidates,
   describeEffects,
+  describeFilter,
+  describeOmissions,
   describePlan,
   describeResult,
 } from './plan.js';
@@ -115,6 +117,7 @@ class UndoDialog {
   output = el('div', {id: 'undo-plan', role: 'status', tabIndex: -1, autofocus: true});
   failure = el('p', {id: 'undo-failure', className: 'warning', role: 'alert'});
   plannedRequest = null; // the request that applies the plan on the screen, or null if there is nothing to apply
+  omissions = ''; // what that plan leaves as it is
   lookedUpAction = null; // the action of that plan, if the member has chosen it
   generation = 0; // increases with each choice and when the dialog closes, so that earlier responses are ignored
   picker; // a ChangePicker, or an object with fields and a read method that never asks for a lookup
@@ -127,7 +130,9 @@ class UndoDialog {
   async run() {
     while (await this.confirm()) {
       try {
-        showResult(await applyPlan(this.plannedRequest, {headers: idempotencyHeader()}));
+        const result = await applyPlan(this.plannedRequest, {headers: idempotencyHeader()});
+        const text = `${describeResult(result)} ${describeFilter(this.plannedRequest)}`.trim();
+        showResult(result, text, 'Reverse this undo', this.omissions);
         return true;
       } catch (error) {
         this.failure.textContent = describeFailure(error);
@@ -237,6 +242,8 @@ class UndoDialog {
   drawPlan(plan, request) {
     const fullRequest = this.withOverwrite(request);
     const content = describePlan(plan, loaderFor(fullRequest, plan));
+    if (describeFilter(request)) content.unshift(el('p', {}, describeFilter(request)));
+    this.omissions = describeOmissions(plan);
     if (plan.not_atomic) {
       const text = 'This plan is too large for one transaction. Run this command, which saves the old values first:';
       this.draw([warning(text), ...describeCommand(['undo'], fullRequest), ...content]);
@@ -294,8 +301,8 @@ function selectionOf(request) {
 
 // showResult shows the result of an undo, an import or a delete until the user dismisses it. Unless reverseLabel is
 // empty, it offers to reverse it. The console applies only atomic plans, so the revisions contain no changes by other
-// clients.
-export function showResult(result, text = describeResult(result), reverseLabel = 'Reverse this undo') {
+// clients. omissions says what was left out.
+export function showResult(result, text, reverseLabel, omissions = '') {
   const change = revisionsOf({first_revision: result.first_revision, last_revision: result.revision});
   const reverse = el(
     'button',
@@ -303,7 +310,7 @@ export function showResult(result, text = describeResult(result), reverseLabel =
     reverseLabel,
   );
   const dismiss = el('button', {onclick: () => $('undone').replaceChildren()}, 'Dismiss');
-  $('undone').replaceChildren(el('p', {}, text), reverseLabel && reverse, dismiss);
+  $('undone').replaceChildren(el('p', {}, text), omissions && warning(omissions), reverseLabel && reverse, dismiss);
 }
 
 // applyPlan applies a plan, however long that takes, unless one of its keys has changed since the user saw it. options
