@@ -165,7 +165,7 @@ func TestIncompleteDirectory(t *testing.T) {
 		{name: "added submodule", script: addSubmodule + "git -C c/lib rm -q .gitignore; commit c/lib; git add .", want: "a lib/b"},
 		{
 			name:   "submodule that a pull has removed",
-			script: addSubmodule + "git clone -q --recursive $PWD ../clone; git rm -q c/lib; commit; git -C ../clone pull -q",
+			script: addSubmodule + "git clone -q --recursive \"$PWD\" ../clone; git rm -q c/lib; commit; git -C ../clone pull -q",
 			dir:    "../clone/c",
 			want:   `error: ".*lib" is left over from a submodule.*remove.*`,
 		},
