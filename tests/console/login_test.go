@@ -239,3 +239,35 @@ func TestConsoleLoginAfterStaying(t *testing.T) {
 	b.logIn(token)
 	b.waitForText("#list .row", "a stored value")
 }
+
+// The response to a request from before the login does not end it, even if it arrives while the page is reloading.
+func TestConsoleLoginWithLateResponse(t *testing.T) {
+	t.Parallel()
+	const releaseOnReload = `const direct = fetch;
+		const leaving = new Promise(resolve => addEventListener('beforeunload', resolve));
+		window.fetch = async (url, options) => {
+			const response = await direct(url, options);
+			if (!url.endsWith('/v1/whoami') || options.headers.Authorization) return response;
+			const text = await response.text();
+			window.isHeld = true;
+			await leaving;
+			return Object.assign(response, {text: async () => text, json: async () => JSON.parse(text)});
+		};`
+	for _, name := range []string{"private", "public"} {
+		t.Run(name, func(t *testing.T) {
+			member := consoleCluster(t, 1).Procs[1]
+			token := adminToken(member)
+			member.As(token).Put("k", "a stored value")
+			if name == "public" {
+				member.As(token).CreateToken("anonymous", `{"prefix":"public/","access":"read"}`)
+			}
+			b := newTab(t, 1280, 800, releaseOnReload)
+			b.open(member.URL + "/#login")
+			b.waitFor("window.isHeld")
+			b.logIn(token)
+			b.waitFor("performance.getEntriesByType('navigation')[0].type === 'reload'")
+			b.want("!!sessionStorage.getItem('token')")
+			b.waitForText("#list .row", "a stored value")
+		})
+	}
+}

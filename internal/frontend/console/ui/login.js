@@ -112,6 +112,7 @@ async function logIn(event) {
   const token = tokenInput.value.trim();
   // Without a status, the page knows no other member.
   if (currentMember.status && !(await isOwnConsoleUp('#login/moved'))) return;
+  removeData(); // so that a late response to an earlier request cannot end the new login
   sessionStorage.setItem('token', token);
   if (isLoginAddress()) window.history.replaceState(null, '', $('to-keys').getAttribute('href'));
   keepDraftsForReload();
@@ -132,7 +133,7 @@ async function logOut() {
 // dropIgnoredToken ends a login that has no effect: a cluster without tokens accepts any text, and the token
 // anonymous has only the rights of every client. It needs the rights.
 export function dropIgnoredToken() {
-  if (rights.name !== 'anonymous' || !sessionStorage.getItem('token')) return;
+  if (isLocked() || rights.name !== 'anonymous' || !sessionStorage.getItem('token')) return;
   sessionStorage.removeItem('token');
   drawButtons();
   showMessage('You are not logged in: this page has the same rights as a client without a token.');
