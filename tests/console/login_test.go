@@ -158,9 +158,7 @@ func TestConsoleBackAfterLogout(t *testing.T) {
 			}
 			b.open(site)
 			b.open("http://" + c.logoutHost + ":" + harness.Port(member.URL) + "/#keys/k")
-			if c.logoutHost == "localhost" {
-				b.logIn(token)
-			}
+			b.logIn(token)
 			b.waitForText("#content", "a stored value")
 			b.click("#log-out", "Log out")
 			b.waitForText("#locked", "requires a token")
@@ -176,6 +174,26 @@ func TestConsoleBackAfterLogout(t *testing.T) {
 			b.waitForText("#content", "a stored value")
 		})
 	}
+}
+
+// After Log out at one address, typing another one does not continue an earlier login there.
+func TestConsoleAddressAfterLogout(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	token := adminToken(member)
+	member.As(token).Put("k", "a stored value")
+	b := newTab(t, 1280, 800)
+	for _, url := range []string{member.URL, "http://localhost:" + harness.Port(member.URL)} {
+		b.open(url + "/#keys/k")
+		b.logIn(token)
+		b.waitForText("#content", "a stored value")
+		b.open(url + "/?from=a-link#keys/k") // the tab has not left, so the login continues
+		b.waitForText("#content", "a stored value")
+	}
+	b.click("#log-out", "Log out")
+	b.waitForText("#locked", "requires a token")
+	b.open(member.URL + "/#keys/k")
+	b.wantLoggedOut("Your login has ended")
 }
 
 // A login after a failover stays at the page's own member if that has recovered. Otherwise, the next form says why.

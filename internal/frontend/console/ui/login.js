@@ -1,9 +1,8 @@
 // Logging in and out. The token changes only together with a reload, so that no data, dialog or request of one token
 // is left when the page uses another one.
 //
-// A page that the Back or Forward button returns to cannot tell whether the user has logged out since. Each address has
-// its own storage, and a page from the back/forward cache may read an outdated copy of it. So such a page ends its
-// login.
+// A page that the tab returns to cannot tell whether the user has logged out since. Each address has its own storage,
+// and a page from the back/forward cache may read an outdated copy of it. So such a page ends its login.
 
 import {ask} from './dialog.js';
 import {drafts, keepDraftsForReload} from './editor.js';
@@ -159,9 +158,11 @@ function onNoticeClick({target, ctrlKey, metaKey, shiftKey}) {
 
 const hasHadLogin = () => !!(initialToken || sessionStorage.getItem('token'));
 
-// onPageHide removes what a page from the back/forward cache must not show, even for a moment.
+// onPageHide removes what a page from the back/forward cache must not show, even for a moment. It also tells the next
+// page at this address that its token is from an earlier one.
 function onPageHide() {
   tokenInput.value = '';
+  if (sessionStorage.getItem('token')) sessionStorage.setItem('left', 'true');
   if (hasHadLogin()) removeData();
 }
 
@@ -177,11 +178,14 @@ function onPageShow({persisted}) {
   location.reload();
 }
 
-// isReturn reports whether Back or Forward has loaded this page. A tab that the browser had unloaded to save memory
-// reports the same type of navigation.
+// isReturn reports whether Back or Forward has loaded this page, or the tab is back from another origin. A tab that
+// the browser had unloaded to save memory reports the same type of navigation as Back.
 function isReturn() {
   const [navigation] = /** @type {PerformanceNavigationTiming[]} */ (performance.getEntriesByType('navigation'));
-  return navigation?.type === 'back_forward' && !Reflect.get(document, 'wasDiscarded');
+  if (Reflect.get(document, 'wasDiscarded')) return false;
+  const isFromSameOrigin = !!Reflect.get(window, 'navigation')?.activation?.from;
+  const wasElsewhere = !!sessionStorage.getItem('left') && !isFromSameOrigin;
+  return navigation?.type === 'back_forward' || (navigation?.type === 'navigate' && wasElsewhere);
 }
 
 // start ends a login that this page must not continue, before the first request. The address of the login form also
@@ -190,6 +194,7 @@ function start() {
   if (isLoginAddress()) sessionStorage.removeItem('token');
   let reason = isLoginAddress() ? location.hash.split('/')[1] : window.history.state;
   if (isReturn() && sessionStorage.getItem('token')) reason = 'returned';
+  sessionStorage.removeItem('left');
   window.history.replaceState(null, '');
   const explanation = explanations.get(reason);
   if (explanation) endLogin(explanation);
