@@ -41,12 +41,12 @@ func TestUpgradeFromEarlierFormats(t *testing.T) {
 			tests["empty disk"] = (*upgrade).emptyDisk
 			tests["missing format"] = (*upgrade).missingFormat
 		} else if build.level < membership.Level {
-			tests["postponed"] = func(u *upgrade) { u.postponed(build.level) }
+			tests["postponed"] = (*upgrade).postponed
 		}
 		for name, test := range tests {
 			t.Run(build.commit+"/"+name, func(t *testing.T) {
 				s := harness.NewCluster(t, 3)
-				u := &upgrade{Cluster: s, format: build.format, old: old, current: s.Binary}
+				u := &upgrade{Cluster: s, format: build.format, level: build.level, old: old, current: s.Binary}
 				s.Binary = old
 				s.Start(1, 2, 3)
 				test(u)
@@ -60,6 +60,7 @@ func TestUpgradeFromEarlierFormats(t *testing.T) {
 type upgrade struct {
 	*harness.Cluster
 	format       int
+	level        int
 	old, current string // binaries
 }
 
@@ -119,8 +120,9 @@ func (u *upgrade) allAtOnce() {
 }
 
 // postponed keeps the cluster at the level of the earlier build. That build must be able to read a backup with a
-// revocation, and the log of its restore.
-func (u *upgrade) postponed(level int) {
+// revocation, which this version restores only once the level has risen.
+func (u *upgrade) postponed() {
+	level := u.level
 	source := harness.NewCluster(u.T, 1)
 	secret := source.NewSecret()
 	source.Start(1)
@@ -131,22 +133,22 @@ func (u *upgrade) postponed(level int) {
 	backup := filepath.Join(source.Dir, "backup.ndjson")
 	source.Output("backup", backup, "--endpoints", root.URL, "--secret-file", secret)
 	harness.RunTool(u.T, u.old, "verify", backup)
-	restore := func() string {
+	restore := func(status int) string {
 		const target = "/v1/kv?restore=true&allow_anonymous=true"
-		return u.Procs[1].Want(http.StatusOK, http.MethodPost, target, harness.ReadFile(u.T, backup)).Body
+		return u.Procs[1].Want(status, http.MethodPost, target, harness.ReadFile(u.T, backup)).Body
 	}
 
 	u.restart(u.current, []int{1, 2, 3}, "--max-level", strconv.Itoa(level))
-	if got := restore(); !strings.Contains(got, "has not reached feature level 3") {
-		u.T.Errorf("at level %d, the restore returned %s, want a warning about the revocation", level, got)
+	if got := restore(http.StatusPreconditionFailed); !strings.Contains(got, "has not reached feature level 3") {
+		u.T.Errorf("at level %d, the restore returned %s, want a refusal because of the revocation", level, got)
 	}
 	u.restart(u.old, []int{1})
-	restore()
+	restore(http.StatusOK)
 	u.compareData()
 
 	u.restart(u.current, []int{1, 2, 3})
 	poll.Until(u.T, "the level to rise", func() bool { return u.Procs[1].Status().Level > level })
-	restore()
+	restore(http.StatusOK)
 	wantRevocations(u.T, u.Procs[2], "web")
 }
 
@@ -234,7 +236,13 @@ func (u *upgrade) checkUpgraded() {
 
 	u.Procs[1].Stop()
 	u.Binary = u.old
-	u.Spawn(1).WantFailure(1, "install the newer version")
+	if u.level < membership.Level {
+		u.Spawn(1).WantFailure(1, "install the newer version")
+	} else { // there is a way back
+		u.Start(1)
+		u.compareData()
+		u.Procs[1].Stop()
+	}
 	u.Binary = u.current
 	u.Start(1)
 	u.compareData()

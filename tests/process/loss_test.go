@@ -23,7 +23,7 @@ import (
 func TestProcessExtraBackup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s := harness.StartCluster(t, 1, "--backup-dir", dir)
+	s := harness.StartCluster(t, 1, "--backup-dir", "off") // so that no backup has only the first key
 	restore := func(args ...string) *harness.Process {
 		p := harness.Launch(t, s.Dir, nil, append([]string{"restore", dir, "--endpoints", s.ClientURL(1)}, args...)...)
 		p.WantExit(0)
@@ -31,7 +31,8 @@ func TestProcessExtraBackup(t *testing.T) {
 	}
 	s.Procs[1].Put("color", "blue")
 	s.Procs[1].Put("shape", "round") // so that one more key does not double the store
-	s.Procs[1].Stop()                // without a restart, the first backup takes a minute
+	s.Procs[1].Stop()
+	s.Flags = []string{"--backup-dir", dir}
 	s.Spawn(1).WaitForLog("backup written")
 	s.Procs[1].Put("color", "green")
 	s.Procs[1].Put("size", "large")
