@@ -91,7 +91,7 @@ func (r *directoryReader) readFolder(folder string) error {
 // the disk, so none has to be matched with Git's spelling.
 func (r *directoryReader) list(folder string) (entries []entry, err error) {
 	c := &checkout{ctx: r.ctx, dir: filepath.Join(r.dir, folder), attributes: map[[2]string]string{}}
-	isCheckout := isTop(c.dir) || folder == "" && findTop(c.dir) != ""
+	isCheckout := isTop(c.dir) || (folder == "" && findTop(c.dir) != "")
 	if isCheckout && !r.NoGit && !c.isIgnored() {
 		entries, ignored := c.list()
 		for _, name := range ignored {

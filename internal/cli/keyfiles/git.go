@@ -75,7 +75,8 @@ func (c *checkout) git(input []string, args ...string) []string {
 	reason := strings.Join(strings.Fields(message.String()), " ")
 	isIncomplete := strings.Contains(reason, "could not open directory") || strings.Contains(reason, "fatal: ")
 	foundNothing := args[0] == "check-ignore" && command.ProcessState.ExitCode() == 1
-	if c.err == nil && (isIncomplete || err != nil && !foundNothing) {
+	failed := err != nil && !foundNothing
+	if c.err == nil && (isIncomplete || failed) {
 		c.err = fmt.Errorf("could not ask git which files belong to the source: %s\n"+
 			"fix this, or read all files as they are, including ignored ones, with --no-git", cmp.Or(reason, fmt.Sprint(err)))
 	}
@@ -127,7 +128,9 @@ func (c *checkout) list() (entries []entry, ignored []string) {
 	}
 	autoCRLF := strings.Join(c.git(nil, "config", "-z", "--default=false", "core.autocrlf"), "")
 	c.autoCRLF = !slices.Contains([]string{"", "0", "false", "no", "off"}, strings.ToLower(autoCRLF))
-	c.err = cmp.Or(c.err, checkCommit(c.ctx, findTop(c.dir)))
+	if c.err == nil {
+		c.err = checkCommit(c.ctx, findTop(c.dir))
+	}
 	return entries, ignored
 }
 
@@ -149,14 +152,17 @@ func checkCommit(ctx context.Context, top string) error {
 	if len(c.git(nil, "diff-files", "--name-only", "--ignore-submodules=dirty", "--", ":(literal)"+top)) > 0 {
 		return fmt.Errorf("the submodule %q is not at the recorded commit; run git submodule update --recursive, or git add it", top)
 	}
-	return cmp.Or(c.err, checkCommit(ctx, c.dir))
+	if c.err != nil {
+		return c.err
+	}
+	return checkCommit(ctx, c.dir)
 }
 
 // encodedCRLF matches CRLF, also in UTF-16 and UTF-32.
 var encodedCRLF = regexp.MustCompile(`\r\x00*\n`)
 
 // isControl reports whether a character may make Git take a file for binary.
-func isControl(c rune) bool { return c < ' ' && c != '\t' && c != '\n' || c == 0x7f }
+func isControl(c rune) bool { return (c < ' ' && c != '\t' && c != '\n') || c == 0x7f }
 
 // asCloned returns a file's content with the line endings that it would have after git add, in a new clone on Linux.
 //
@@ -220,9 +226,12 @@ func resolve(ctx context.Context, dir string, noGit bool) (string, error) {
 	if names[0] == "" {
 		start = volume + "/"
 	}
-	start, absErr := filepath.Abs(start)
-	start, err := filepath.EvalSymlinks(start)
-	if err := cmp.Or(absErr, err); err != nil {
+	start, err := filepath.Abs(start)
+	if err != nil {
+		return "", err
+	}
+	start, err = filepath.EvalSymlinks(start)
+	if err != nil {
 		return "", err
 	}
 
@@ -234,8 +243,10 @@ func resolve(ctx context.Context, dir string, noGit bool) (string, error) {
 			if !filepath.IsAbs(text) {
 				text = realDir + "/" + text
 			}
+			if err := checkLink(ctx, next, target, start, noGit); err != nil {
+				return "", err
+			}
 			_, err = resolve(ctx, text, noGit) // a trusted link can lead through a committed one
-			err = cmp.Or(checkLink(ctx, next, target, start, noGit), err)
 		}
 		if err != nil {
 			return "", err
