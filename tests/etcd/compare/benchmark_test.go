@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -21,11 +22,11 @@ type benchmark struct {
 func (c *cluster) benchmark(members []*member, format string, values ...any) benchmark {
 	c.Helper()
 	args := strings.Fields(fmt.Sprintf(format, values...))
-	args = append(args, "--endpoints="+strings.Join(addresses(members), ","))
-	if file := c.certificate; file != "" {
-		args = append(args, "--cert="+file, "--key="+c.key, "--cacert="+file)
+	args = append(args, "--endpoints="+strings.Join(launch.Endpoints(members...), ","))
+	if cert := c.certificate; cert != nil {
+		args = append(args, "--cert="+cert.Pair, "--key="+cert.Pair, "--cacert="+cert.CA)
 	}
-	cmd := exec.Command(c.tool("go.etcd.io/etcd/v3/tools/benchmark"), args...)
+	cmd := exec.Command(launch.Tool(c.T, launch.Benchmark), args...)
 	return benchmark{pontoontest.Run(c.T, cmd), c}
 }
 

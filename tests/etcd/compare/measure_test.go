@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -81,7 +82,7 @@ func (c *cluster) failoverMillis(signal syscall.Signal) float64 {
 	writer.Go(func() {
 		for c.Context().Err() == nil {
 			ctx, cancel := context.WithTimeout(c.Context(), 100*time.Millisecond)
-			_, err := follower.client.Put(ctx, "key", "value")
+			_, err := follower.Client.Put(ctx, "key", "value")
 			cancel()
 			if err == nil {
 				progress.Acknowledge()
@@ -136,7 +137,7 @@ func heartbeat(i, changedBytes int) clientv3.Op {
 
 // writeAndCompact sends a number of heartbeats, and then compacts their revisions.
 func (c *cluster) writeAndCompact(heartbeats, changedBytes int) {
-	client := c.members[0].client
+	client := c.members[0].Client
 	var writers errgroup.Group
 	writers.SetLimit(16)
 	for i := range heartbeats {
@@ -168,7 +169,7 @@ func TestSmallStore(t *testing.T) {
 		writeSlowly := func(seconds int) {
 			for i := range 30 * seconds {
 				<-ticks
-				_, err := m.client.Do(c.Context(), heartbeat(i, 20))
+				_, err := m.Client.Do(c.Context(), heartbeat(i, 20))
 				harness.Must(c, err)
 			}
 		}
@@ -189,7 +190,7 @@ func TestIdleLease(t *testing.T) {
 	compare(t, 1, func(c *cluster) {
 		c.start(1)
 		m := c.members[0]
-		session, err := concurrency.NewSession(m.client)
+		session, err := concurrency.NewSession(m.Client)
 		harness.Must(c, err)
 		defer session.Orphan()
 
@@ -229,7 +230,7 @@ func TestLargeStore(t *testing.T) {
 		c.awaitIdle()
 		m.Kill()
 		m.launch()
-		m.waitReady()
+		m.WaitForReads()
 		c.report("128 MiB of data: CPU time for a restart", c.awaitIdle(), "s")
 
 		before = cpuSeconds(m)
@@ -267,7 +268,7 @@ func (c *cluster) wantNoBackup() {
 // listAll reads all keys, in pages of 500.
 func (m *member) listAll() {
 	for from := "\x00"; ; {
-		page, err := m.client.Get(m.cluster.Context(), from, clientv3.WithFromKey(), clientv3.WithLimit(500))
+		page, err := m.Client.Get(m.cluster.Context(), from, clientv3.WithFromKey(), clientv3.WithLimit(500))
 		harness.Must(m.cluster, err)
 		if !page.More {
 			return
@@ -279,10 +280,10 @@ func (m *member) listAll() {
 // addVoter adds a learner, and returns the time from its start to its promotion. Measuring until the member serves
 // reads would be unfair to etcd, whose new member first waits for a request to time out.
 func (c *cluster) addVoter() time.Duration {
-	client := c.members[0].client
+	client := c.members[0].Client
 	added := c.newMember()
-	added.joins = true
-	response, err := client.MemberAddAsLearner(c.Context(), []string{added.peerURL})
+	launch.Join(c.members...)
+	response, err := client.MemberAddAsLearner(c.Context(), []string{added.PeerURL})
 	harness.Must(c, err)
 	start := time.Now()
 	added.launch()
@@ -291,14 +292,14 @@ func (c *cluster) addVoter() time.Duration {
 		return err == nil
 	})
 	elapsed := time.Since(start)
-	added.waitReady()
+	added.WaitForReads()
 	return elapsed
 }
 
 // put writes a key, and returns the new revision.
 func (c *cluster) put(key, value string) int64 {
 	c.Helper()
-	response, err := c.members[0].client.Put(c.Context(), key, value)
+	response, err := c.members[0].Client.Put(c.Context(), key, value)
 	harness.Must(c, err)
 	return response.Header.Revision
 }

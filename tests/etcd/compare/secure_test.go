@@ -1,20 +1,16 @@
 package compare
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
-	"net"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -25,7 +21,7 @@ const user = "app"
 func TestSecure(t *testing.T) {
 	const requests = 40_000
 	compare(t, 3, func(c *cluster) {
-		c.useTLS()
+		c.certificate = launch.NewCertificate(c.T, c.TempDir(), x509.Certificate{Subject: pkix.Name{CommonName: user}})
 		c.start(3)
 		c.enableAuth()
 		c.writeAll(10_000, 128)
@@ -37,37 +33,10 @@ func TestSecure(t *testing.T) {
 	})
 }
 
-// useTLS creates one self-signed certificate for all members and clients. Call it before start.
-func (c *cluster) useTLS() {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	harness.Must(c, err)
-	template := &x509.Certificate{
-		Subject:     pkix.Name{CommonName: user},
-		NotBefore:   time.Now(),
-		NotAfter:    time.Now().AddDate(1, 0, 0),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}
-	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	harness.Must(c, err)
-	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
-	harness.Must(c, err)
-
-	write := func(kind string, der []byte) string {
-		return harness.WriteFile(c.T, c.TempDir(), "file.pem", string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})))
-	}
-	c.certificate = write("CERTIFICATE", certDER)
-	c.key = write("PRIVATE KEY", keyDER)
-	pair, err := tls.LoadX509KeyPair(c.certificate, c.key)
-	harness.Must(c, err)
-	c.tls = &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool()}
-	c.tls.RootCAs.AddCert(pair.Leaf)
-}
-
 // enableAuth lets the user read and write all keys, and checks that each member denies it the rights of root.
 func (c *cluster) enableAuth() {
 	ctx := c.Context()
-	client := c.members[0].client
+	client := c.members[0].Client
 	must := func(_ any, err error) { harness.Must(c, err) }
 	for _, name := range []string{"root", user} {
 		must(client.UserAdd(ctx, name, rand.Text()))
@@ -77,8 +46,8 @@ func (c *cluster) enableAuth() {
 	must(client.RoleGrantPermission(ctx, user, "\x00", "\x00", clientv3.PermissionType(clientv3.PermReadWrite)))
 	must(client.AuthEnable(ctx))
 	for _, m := range c.members {
-		m.waitReady()
-		if _, err := m.client.UserList(ctx); err == nil {
+		m.WaitForReads()
+		if _, err := m.Client.UserList(ctx); err == nil {
 			c.Fatalf("member %d lets %s list the users, want an error", m.id, user)
 		}
 	}

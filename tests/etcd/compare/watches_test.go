@@ -115,7 +115,7 @@ func (f *fleet) changeSettings(at *member) {
 		for i := first; i < first+perTransaction; i++ {
 			puts = append(puts, clientv3.OpPut(setting(i), strconv.Itoa(f.version)))
 		}
-		_, err := at.client.Txn(f.Context()).Then(puts...).Commit()
+		_, err := at.Client.Txn(f.Context()).Then(puts...).Commit()
 		harness.Must(f, err)
 	}
 	f.waitForResponses(fleetWatches * (1 + f.version))
@@ -135,6 +135,6 @@ func (f *fleet) lastEvent() time.Time { return *f.latest.Load() }
 
 // watches returns the number of watches on the member.
 func (m *member) watches() int {
-	p := harness.Process{T: m.cluster.T, URL: "http://" + m.address}
+	p := harness.Process{T: m.cluster.T, URL: m.ClientURL}
 	return int(p.Metric("etcd_debugging_mvcc_watcher_total"))
 }

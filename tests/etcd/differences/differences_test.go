@@ -17,6 +17,9 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"pontoon/tests/etcd/launch"
+	"pontoon/tests/etcd/node"
 )
 
 var (
@@ -30,7 +33,10 @@ var fixedRequests string
 // pair has the two servers that are compared.
 type pair struct{ etcd, pontoon *server }
 
-func start(t *testing.T) *pair { return &pair{startEtcd(t), startPontoon(t)} }
+func start(t *testing.T) *pair {
+	etcd := launch.Single(t, "", "--unsafe-no-fsync", "--bcrypt-cost=4", "--log-level=error")
+	return &pair{connect(t, etcd.ClientURL), connect(t, node.Start(t))}
+}
 
 // both calls f for both servers at the same time.
 func both[T any](p *pair, f func(s *server) T) (etcd, pontoon T) {

@@ -8,14 +8,11 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/server/v3/embed"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
@@ -24,7 +21,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"pontoon/tests/etcd/node"
 	"pontoon/tests/internal/harness"
 )
 
@@ -38,9 +34,11 @@ type server struct {
 	succeeded map[string]bool   // calls that have succeeded
 }
 
-func connect(t *testing.T, network, addr string) *server {
+func connect(t *testing.T, url string) *server {
 	t.Helper()
-	dial := func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, network, addr) }
+	dial := func(ctx context.Context) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", harness.Address(url))
+	}
 	conn, err := grpc.NewClient("passthrough:///localhost",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }))
@@ -51,30 +49,6 @@ func connect(t *testing.T, network, addr string) *server {
 	return &server{
 		grpc: conn, http: &http.Client{Transport: web}, tokens: map[string]string{}, succeeded: map[string]bool{},
 	}
-}
-
-// startEtcd runs etcd in this process. It listens on Unix sockets, so it needs no free ports.
-func startEtcd(t *testing.T) *server {
-	t.Helper()
-	config := embed.NewConfig()
-	config.Dir, config.UnsafeNoFsync, config.LogLevel = t.TempDir(), true, "panic"
-	config.BcryptCost = 4 // the fastest
-	socket := func(name string) []url.URL {
-		return []url.URL{{Scheme: "unix", Path: filepath.Join(config.Dir, name)}}
-	}
-	config.ListenClientUrls, config.AdvertiseClientUrls = socket("client"), socket("client")
-	config.ListenPeerUrls, config.AdvertisePeerUrls = socket("peer"), socket("peer")
-	config.InitialCluster = config.InitialClusterFromName(config.Name)
-	etcd, err := embed.StartEtcd(config)
-	harness.Must(t, err)
-	t.Cleanup(etcd.Close)
-	<-etcd.Server.ReadyNotify()
-	return connect(t, "unix", config.ListenClientUrls[0].Path)
-}
-
-func startPontoon(t *testing.T) *server {
-	t.Helper()
-	return connect(t, "tcp", strings.TrimPrefix(node.Start(t), "http://"))
 }
 
 // reset deletes all users, roles, keys and leases, and compacts the history.

@@ -17,6 +17,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -83,7 +84,7 @@ func newMachines(t *testing.T, names ...string) (all []*machine) {
 	t.Helper()
 	harness.Need(t, "unshare", "mount")
 	network, w := harness.NewNetCluster(t, len(names)), newWorkspace(t)
-	programs := map[string]string{"etcd": pontoonAsEtcd(t), "etcdctl": w.tool(etcdctl).Path}
+	programs := map[string]string{"etcd": pontoonAsEtcd(t), "etcdctl": launch.Tool(t, launch.Etcdctl)}
 	for _, name := range []string{"kubeadm", "kube-apiserver", "kubectl"} {
 		programs[name] = program(t, name, kubernetesPackage)
 	}

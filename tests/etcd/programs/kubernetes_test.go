@@ -50,7 +50,7 @@ type kubernetes struct {
 func newKubernetes(w *workspace) *kubernetes {
 	w.Helper()
 	addr := pontoontest.FreeAddress(w.T)
-	transport := &http.Transport{TLSClientConfig: w.tls, DialContext: w.dial, MaxIdleConnsPerHost: writers}
+	transport := &http.Transport{TLSClientConfig: w.certificate.Config, DialContext: w.dial, MaxIdleConnsPerHost: writers}
 	k := &kubernetes{
 		workspace: w, addr: addr, url: "https://" + addr, kubectl: program(w.T, "kubectl", kubernetesPackage),
 		client: http.Client{Transport: transport},

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/testing/poll"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -42,8 +43,8 @@ type life struct {
 	plan
 	name    string
 	members *harness.Cluster
-	asEtcd  *etcdCluster // has the members' names and directories; nil with Pontoon's flags
-	secret  string       // file with the secret, with Pontoon's flags
+	asEtcd  []*launch.Member // has the members' flags; nil with Pontoon's flags
+	secret  string           // file with the secret, with Pontoon's flags
 	admin   *admin
 	appEnv  []string // the clients' credentials
 }
@@ -59,10 +60,8 @@ func startLife(t *testing.T, name string, p plan) *life {
 		l.secret = s.NewSecret()
 		config.TLS = s.HTTP.Transport.(*http.Transport).TLSClientConfig.Clone()
 	} else {
-		l.asEtcd = l.newEtcd(3)
-		for i, m := range s.Members[:3] {
-			l.asEtcd.peers[i], l.asEtcd.clients[i] = m.PeerURL, harness.Address(m.EtcdURL)
-		}
+		l.asEtcd = l.newMembers(3, launch.TLS{}, "--auto-compaction-retention=5s", "--bcrypt-cost=4")
+		useURLs(l.asEtcd, "http://", s)
 	}
 	for _, id := range s.IDs() {
 		l.spawnMember(id)
@@ -130,7 +129,7 @@ func (l *life) spawnMember(id int, flags ...string) {
 		s.Spawn(id, flags...)
 		return
 	}
-	args := slices.Concat(l.asEtcd.plainFlags(id-1), flags, []string{"--auto-compaction-retention=5s", "--bcrypt-cost=4"})
+	args := append(l.asEtcd[id-1].Args(), flags...)
 	if l.name == "jwt" { // for HS256, any file is a key
 		args = append(args, fmt.Sprintf("--auth-token=jwt,priv-key=%s,sign-method=HS256,ttl=%v", l.pair, l.login))
 	}
@@ -252,6 +251,7 @@ func (l *life) replaceFollower() {
 	}
 	request(l.admin, func(ctx context.Context) (any, error) { return l.admin.MemberRemove(ctx, old) })
 	request(l.admin, func(ctx context.Context) (any, error) { return l.admin.MemberAdd(ctx, []string{l.members.Peer(id)}) })
-	l.must(os.RemoveAll(l.asEtcd.data(id - 1)))
-	l.startMember(id, "--initial-cluster-state=existing")
+	l.must(os.RemoveAll(l.asEtcd[id-1].Dir))
+	l.asEtcd[id-1].Joins = true
+	l.startMember(id)
 }

@@ -21,6 +21,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -39,7 +40,9 @@ func (e *etcdCluster) side() side {
 		store:     e.store(),
 		anonymous: true,
 		startFrom: func(snapshot string) {
-			e.restore(snapshot)
+			for _, m := range e.members {
+				m.Restore(launch.Tool(e.T, launch.Etcdutl), snapshot)
+			}
 			e.start()
 		},
 	}
@@ -190,7 +193,7 @@ type etcdClient struct {
 
 func (w *workspace) connect(s store) etcdClient {
 	w.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: s.addrs, TLS: w.tls, DialTimeout: time.Minute, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: s.addrs, TLS: w.certificate.Config, DialTimeout: time.Minute, Logger: zap.NewNop()})
 	w.must(err)
 	w.Cleanup(func() { c.Close() })
 	return etcdClient{w, c}

@@ -7,23 +7,16 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"net"
 	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -32,6 +25,7 @@ import (
 
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -57,10 +51,9 @@ func program(t *testing.T, name, pkg string) string {
 // workspace has what all programs of a test share.
 type workspace struct {
 	*testing.T
-	dir  string      // readable by all users
-	pair string      // file with the certificate and its key, for members and clients
-	ca   string      // file with only the certificate, which is its own CA
-	tls  *tls.Config // for clients, with this certificate
+	dir         string              // readable by all users
+	certificate *launch.Certificate // for members and clients
+	ca, pair    string              // its files
 
 	// dial opens the connections of the test's HTTP clients. If it is nil, they use the machine's network.
 	dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -186,31 +179,16 @@ func (w *workspace) file(name, text string) string {
 // and belongs to an administrator in Kubernetes.
 func (w *workspace) certify() {
 	w.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	harness.Must(w, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1),
-		Subject:      pkix.Name{CommonName: "root", Organization: []string{"system:masters"}},
-		NotBefore:    time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
-		URIs:        []*url.URL{{Scheme: "pontoon", Host: "pontoon", Path: "/token/root"}},
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	template := x509.Certificate{
+		Subject: pkix.Name{CommonName: "root", Organization: []string{"system:masters"}},
+		URIs:    []*url.URL{{Scheme: "pontoon", Host: "pontoon", Path: "/token/root"}},
 	}
 	for id := range byte(3) { // the addresses in a harness.NetCluster
 		template.IPAddresses = append(template.IPAddresses, net.IPv4(10, 1, 0, id+1), net.IPv4(10, 2, 0, id+1))
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	harness.Must(w, err)
-	private, err := x509.MarshalECPrivateKey(key)
-	harness.Must(w, err)
-	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-	text := slices.Concat(cert, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private}))
-	w.ca, w.pair = w.file("ca.pem", string(cert)), w.file("pair.pem", string(text))
-	pair, err := tls.X509KeyPair(text, text)
-	harness.Must(w, err)
-	w.tls = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
-	w.tls.RootCAs.AppendCertsFromPEM(text)
+	w.certificate = launch.NewCertificate(w.T, w.dir, template)
+	w.ca = w.certificate.CA
+	w.pair = w.certificate.Pair
 }
 
 // spawn starts a program, which runs until the test ends. Its log is a file *.log in the workspace. If the test fails,
@@ -290,7 +268,7 @@ func (c *cluster) checkChanges(change func(n int), seen func(n int) bool) {
 func (w *workspace) get(url string) (code int, body string) {
 	w.Helper()
 	client := http.Client{
-		Transport: &http.Transport{TLSClientConfig: w.tls, DialContext: w.dial, DisableKeepAlives: true},
+		Transport: &http.Transport{TLSClientConfig: w.certificate.Config, DialContext: w.dial, DisableKeepAlives: true},
 		Timeout:   30 * time.Second,
 	}
 	resp, err := client.Get(url)

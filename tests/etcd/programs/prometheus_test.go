@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/google/go-jsonnet"
@@ -17,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -43,7 +43,9 @@ local delayed(name) = std.endsWith(name, 'Slow') || std.endsWith(name, 'Duration
 func TestEtcdAlerts(t *testing.T) {
 	w := newWorkspace(t)
 	alerts, dashboard := w.mixin(etcdAlerts), w.mixin(etcdDashboard)
-	addrs, members := w.startAsEtcd("--quota-backend-bytes=4194304")
+	members := w.newMembers(3, launch.TLS{}, "--quota-backend-bytes=4194304")
+	launch.Start(pontoonAsEtcd(t), members...)
+	addrs := addresses(members)
 	p := w.startPrometheus(alerts, addrs)
 	c, err := clientv3.New(clientv3.Config{Endpoints: addrs, Logger: zap.NewNop()})
 	harness.Must(t, err)
@@ -67,12 +69,12 @@ func TestEtcdAlerts(t *testing.T) {
 	}
 	p.waitForAlert("etcdDatabaseQuotaLowSpace")
 
-	end(members[0], syscall.SIGKILL)
+	members[0].Kill()
 	p.waitForAlert("etcdMembersDown")
 	if slices.Contains(p.fired(), "etcdInsufficientMembers") {
 		t.Error("etcdInsufficientMembers has fired although two of three members are running")
 	}
-	end(members[1], syscall.SIGKILL)
+	members[1].Kill()
 	p.waitForAlert("etcdInsufficientMembers")
 	w.waitFor("etcdNoLeader on the last member", func() bool { // it may also have fired during an election
 		const firing = `ALERTS{alertname="etcdNoLeader", alertstate="firing"}`
@@ -104,23 +106,6 @@ func (w *workspace) mixin(expression string) string {
 	text, err := vm.EvaluateAnonymousSnippet("expression", expression)
 	harness.Must(w, err)
 	return text
-}
-
-// startAsEtcd starts three members of Pontoon with etcd's flags and without TLS, and waits until they are ready. It
-// returns their client addresses.
-func (w *workspace) startAsEtcd(flags ...string) (addrs []string, members []*exec.Cmd) {
-	w.Helper()
-	e, binary := w.newEtcd(3), pontoonAsEtcd(w.T)
-	for i, peer := range e.peers {
-		e.peers[i] = "http://" + harness.Address(peer)
-	}
-	for i := range e.members {
-		e.members[i] = w.spawn(exec.Command(binary, append(e.plainFlags(i), flags...)...))
-	}
-	for _, addr := range e.clients {
-		w.waitFor(addr, func() bool { code, _ := w.get("http://" + addr + "/readyz"); return code == http.StatusOK })
-	}
-	return e.clients, e.members
 }
 
 // prometheus is a Prometheus server.

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -25,8 +26,8 @@ func TestSwapKubeadm(t *testing.T) {
 	first := machines[0]
 	programs := first.programs // all machines share this map; a change affects the pods that are started afterward
 	pontoon := programs["etcd"]
-	programs["etcd"] = first.tool(etcdServer).Path
-	programs["etcdutl"] = first.tool(etcdutl).Path
+	programs["etcd"] = launch.Tool(t, launch.Etcd)
+	programs["etcdutl"] = launch.Tool(t, launch.Etcdutl)
 	first.initControlPlane()
 	for _, m := range machines[1:] {
 		m.join(first)

@@ -16,6 +16,7 @@ import (
 
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -62,26 +63,24 @@ func TestPatroniStaysOnEtcdMember(t *testing.T) {
 	p.must(os.Chown(p.pair, int(p.user.Uid), int(p.user.Gid)))
 	s, e := harness.NewNetCluster(t, 3), p.newEtcd(3)
 	p.dial = s.Dial
-	for i, m := range s.Members[:3] {
-		e.peers[i], e.clients[i] = "https://"+harness.Address(m.PeerURL), harness.Address(m.EtcdURL)
-	}
-	for _, name := range []string{etcdServer, etcdctl} {
-		p.tool(name) // may need the machine's network
-	}
+	useURLs(e.members, "https://", s.Cluster)
+	clients := addresses(e.members)
+	launch.Tool(t, launch.Etcdctl) // may need the machine's network
 	for i, ns := range s.Namespaces {
-		ns.Do(func() { e.spawnMember(i) })
+		e.members[i].Dial = s.Dial
+		ns.Do(func() { e.members[i].Launch(e.binary) })
 	}
 	s.Hub.Do(func() {
-		for i := range e.members {
-			e.waitForMember(i)
+		for _, m := range e.members {
+			m.WaitReady()
 		}
-		p.hosts, p.login = e.clients, fmt.Sprintf("cert: %s, key: %[1]s", p.pair)
+		p.hosts, p.login = clients, fmt.Sprintf("cert: %s, key: %[1]s", p.pair)
 		p.launch(0)
 		p.waitFor("a primary", func() bool { return p.primary(1) == 0 })
 		log := p.running[0].Stdout.(*os.File).Name()
 		selected := harness.Submatches(`Selected new etcd server https://(\S+)`, harness.ReadFile(t, log))
-		used := slices.Index(e.clients, selected[len(selected)-1])
-		others := store{addrs: slices.Delete(slices.Clone(e.clients), used, used+1), ca: e.ca, pair: e.pair}
+		used := slices.Index(clients, selected[len(selected)-1])
+		others := store{addrs: slices.Delete(slices.Clone(clients), used, used+1), ca: e.ca, pair: e.pair}
 		// Patroni logs this after the cycle in which it has seen new settings. It then sends nothing for loop_wait.
 		seen := func() int {
 			return strings.Count(harness.ReadFile(t, log), "No PostgreSQL configuration items changed")
@@ -134,7 +133,7 @@ func (x *trouble) startMembers() {
 	s := harness.NewNetCluster(x.T, 3)
 	x.cluster, x.net, x.disks, x.dial = c, s, harness.NewSmallDisks(x.T), s.Dial
 	s.Flags = []string{"--secret-file", c.secret, "--cert", c.pair, "--key", c.pair, "--ca", c.ca, "--disk-reserve", "128MiB"}
-	s.TLS, s.HTTP = true, &http.Client{Transport: &http.Transport{TLSClientConfig: x.tls, DialContext: s.Dial}}
+	s.TLS, s.HTTP = true, &http.Client{Transport: &http.Transport{TLSClientConfig: x.certificate.Config, DialContext: s.Dial}}
 	s.Enter = func(id int, start func()) { x.disks.Do(func() { s.Namespaces[id-1].Do(start) }) }
 	c.members = s.Members[:3]
 	for _, m := range c.members {

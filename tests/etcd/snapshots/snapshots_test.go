@@ -4,7 +4,6 @@ package snapshots
 import (
 	"fmt"
 	"math"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -14,10 +13,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
-	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/etcd/node"
 	"pontoon/tests/internal/harness"
 )
@@ -99,26 +98,10 @@ func save(t *testing.T, from *clientv3.Client) string {
 	return path
 }
 
-// startEtcd does what etcdutl snapshot restore does, and starts etcd from the result.
+// startEtcd starts etcd from a snapshot.
 func startEtcd(t *testing.T, file string) *clientv3.Client {
 	t.Helper()
-	const peer = "http://127.0.0.1:1" // not used, because there is only one member
-	c := embed.NewConfig()
-	c.Dir, c.LogLevel, c.LogOutputs = filepath.Join(t.TempDir(), "etcd"), "fatal", []string{"stderr"}
-	c.InitialCluster = c.Name + "=" + peer
-	c.AdvertisePeerUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:1"}}
-	c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
-	c.ListenClientUrls = c.ListenPeerUrls
-	err := snapshot.NewV3(zap.NewNop()).Restore(snapshot.RestoreConfig{
-		SnapshotPath: file, Name: c.Name, OutputDataDir: c.Dir, PeerURLs: []string{peer},
-		InitialCluster: c.InitialCluster, InitialClusterToken: c.InitialClusterToken,
-	})
-	harness.Must(t, err)
-	etcd, err := embed.StartEtcd(c)
-	harness.Must(t, err)
-	t.Cleanup(etcd.Close)
-	<-etcd.Server.ReadyNotify()
-	return connect(t, "http://"+etcd.Clients[0].Addr().String())
+	return connect(t, launch.Single(t, file).ClientURL)
 }
 
 func latest(t *testing.T, c *clientv3.Client) *clientv3.GetResponse { return at(t, c, 0) }

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/space"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -41,17 +42,17 @@ func TestFailuresComeBeforeLockout(t *testing.T) {
 		"PONTOON_AUDIT_LOG=" + t.TempDir():                            "audit log",
 		c.tightDisk():                                                 "free disk space",
 	} {
-		m.env = []string{variable}
-		m.launch(c.pontoon)
+		m.Env = []string{variable}
+		m.Launch(c.pontoon)
 		if code := m.Wait(); code != 1 || !strings.Contains(m.Stderr(), want) {
 			t.Fatalf("with %s, the exit code is %d; want an error with %q", variable, code, want)
 		}
-		if info, err := os.Stat(filepath.Join(m.dir, "member/snap/db")); err != nil || info.IsDir() {
+		if info, err := os.Stat(filepath.Join(m.Dir, "member/snap/db")); err != nil || info.IsDir() {
 			t.Fatalf("with %s, etcd is locked out: %v", variable, err)
 		}
 	}
-	m.env = nil
-	start(c.etcd, m)
+	m.Env = nil
+	launch.Start(c.etcd, m)
 }
 
 // If etcd cannot simply continue, a member only warns about the disk space that it will need later.
@@ -63,23 +64,23 @@ func TestLaterSpaceNeverProlongsOutage(t *testing.T) {
 	first.swap()
 	first.waitForLog("waiting until a majority")
 	first.Kill()
-	first.env = []string{c.tightDisk()}
-	first.launch(c.pontoon)
+	first.Env = []string{c.tightDisk()}
+	first.Launch(c.pontoon)
 	first.waitForLog(warning)
 	c.members[1].swap()
-	first.waitReady()
+	first.WaitReady()
 
 	last := c.members[2]
-	last.env = []string{c.tightDisk()}
+	last.Env = []string{c.tightDisk()}
 	last.waitForEtcdExit()
-	last.launch(c.pontoon)
+	last.Launch(c.pontoon)
 	last.waitForLog(warning)
-	last.waitReady()
+	last.WaitReady()
 
 	file := filepath.Join(t.TempDir(), "snapshot.db")
-	_, err := snapshot.NewV3(zap.NewNop()).Save(t.Context(), first.clientConfig("", ""), file)
+	_, err := snapshot.NewV3(zap.NewNop()).Save(t.Context(), first.ClientConfig("", ""), file)
 	harness.Must(t, err)
-	first.env = []string{c.tightDisk()}
+	first.Env = []string{c.tightDisk()}
 	first.restore(file)
 	first.waitForLog(warning)
 	first.waitForLog("waiting until a majority")
@@ -89,7 +90,7 @@ func TestLaterSpaceNeverProlongsOutage(t *testing.T) {
 func TestLateMemberChecksMemory(t *testing.T) {
 	c := startEtcd(t)
 	c.swapMajority(1)
-	client, err := c.members[0].connect("", "")
+	client, err := c.members[0].Connect("", "")
 	harness.Must(t, err)
 	for i := range 3 {
 		c.retry("put", func(ctx context.Context) error {
@@ -100,10 +101,10 @@ func TestLateMemberChecksMemory(t *testing.T) {
 
 	last := c.members[2]
 	last.waitForEtcdExit()
-	last.launch(c.pontoon, "--quota-backend-bytes=1048576")
+	last.Launch(c.pontoon, "--quota-backend-bytes=1048576")
 	if code := last.Wait(); code != 1 || !strings.Contains(last.Stderr(), "more memory") {
 		t.Fatalf("the exit code is %d; want an error about memory", code)
 	}
-	last.launch(c.pontoon)
-	last.waitReady()
+	last.Launch(c.pontoon)
+	last.WaitReady()
 }

@@ -14,6 +14,7 @@ import (
 
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -22,26 +23,26 @@ import (
 func TestExportWithLaggingMember(t *testing.T) {
 	c := startEtcd(t)
 	killAll(c.members...)
-	start(c.pontoon, c.members...)
-	addUsers(t, c.members[0].client)
+	launch.Start(c.pontoon, c.members...)
+	addUsers(t, c.members[0].Client)
 	rights := slices.Sorted(slices.Values(c.members[0].rights()))
 	var followers []*member
 	for _, m := range c.members {
 		var err error
-		m.client, err = m.connect("root", "root")
+		m.Client, err = m.Connect("root", "root")
 		harness.Must(t, err)
-		status, err := m.client.Status(t.Context(), m.clientURL)
+		status, err := m.Client.Status(t.Context(), m.ClientURL)
 		harness.Must(t, err)
 		if status.Leader != status.Header.MemberId {
 			followers = append(followers, m)
 		}
 	}
 	lagging := followers[0]
-	lease, err := lagging.client.Grant(t.Context(), 600)
+	lease, err := lagging.Client.Grant(t.Context(), 600)
 	harness.Must(t, err)
-	leased, err := lagging.client.Put(t.Context(), "leased", "", clientv3.WithLease(lease.ID))
+	leased, err := lagging.Client.Put(t.Context(), "leased", "", clientv3.WithLease(lease.ID))
 	harness.Must(t, err)
-	watch := lagging.client.Watch(t.Context(), writePrefix, clientv3.WithPrefix())
+	watch := lagging.Client.Watch(t.Context(), writePrefix, clientv3.WithPrefix())
 
 	w := c.write()
 	lagging.Kill()
@@ -52,18 +53,18 @@ func TestExportWithLaggingMember(t *testing.T) {
 	}
 
 	followers[1].exportTo(c.members...)
-	start(c.etcd, c.members...)
+	launch.Start(c.etcd, c.members...)
 	w.finish(c.members...)
 
 	checkWatch(t, watch, leased.Header.Revision, len(lagging.revisions()))
-	ttl, err := lagging.client.TimeToLive(t.Context(), lease.ID, clientv3.WithAttachedKeys())
+	ttl, err := lagging.Client.TimeToLive(t.Context(), lease.ID, clientv3.WithAttachedKeys())
 	if err != nil || ttl.GrantedTTL != lease.TTL || len(ttl.Keys) != 1 {
 		t.Errorf("the lease is %+v, %v; want a TTL of %d and one key", ttl, err, lease.TTL)
 	}
 	if got := slices.Sorted(slices.Values(lagging.rights())); !slices.Equal(got, rights) {
 		t.Errorf("the rights in etcd are\n%q\nwant\n%q", got, rights)
 	}
-	_, err = lagging.connect("changed", "other")
+	_, err = lagging.Connect("changed", "other")
 	harness.Must(t, err)
 }
 
@@ -80,13 +81,13 @@ func TestExportWithLeftoverEtcd(t *testing.T) {
 	killAll(c.members...)
 	slices.MaxFunc(c.members, compareLogs).exportTo(c.members...)
 
-	leftover.launch(c.etcd)
-	c.members[0].launch(c.etcd)
+	leftover.Launch(c.etcd)
+	c.members[0].Launch(c.etcd)
 	c.checkKeepRunning(leftover, c.members[0])
-	if leftover.ready() {
+	if leftover.Ready() {
 		t.Fatal("the leftover member has formed a majority with a restored one, want it to be rejected")
 	}
-	start(c.etcd, c.members[1])
+	launch.Start(c.etcd, c.members[1])
 	w.finish(c.members...)
 }
 
@@ -95,19 +96,19 @@ func (m *member) exportTo(members ...*member) {
 	c := m.cluster
 	c.Helper()
 	file := filepath.Join(c.TempDir(), "pontoon.db")
-	out := c.run(pontoontest.Binary(c.T), "etcd", "export", "--data-dir", m.dir, file)
+	out := c.run(pontoontest.Binary(c.T), "etcd", "export", "--data-dir", m.Dir, file)
 	commands := harness.Submatches(`etcdutl (snapshot restore .*)`, strings.ReplaceAll(out, "\\\n", ""))
 	if len(commands) != 1 {
 		c.Fatalf("the export printed %d restore commands, want 1:\n%s", len(commands), out)
 	}
 
 	for _, target := range members {
-		restored := filepath.Join(target.dir, "restored")
+		restored := filepath.Join(target.Dir, "restored")
 		placeholders := map[string]string{
 			"DIR":          restored,
-			"NAME":         target.name,
-			"URL":          target.peerURL,
-			"NAME=URL,...": target.initialCluster,
+			"NAME":         target.Name,
+			"URL":          target.PeerURL,
+			"NAME=URL,...": target.InitialCluster,
 		}
 		var args []string
 		for arg := range strings.FieldsSeq(commands[0]) {
@@ -115,7 +116,7 @@ func (m *member) exportTo(members ...*member) {
 		}
 		c.run(c.etcdutl, args...)
 
-		current := filepath.Join(target.dir, "member")
+		current := filepath.Join(target.Dir, "member")
 		harness.Must(c, os.Rename(current, current+".~1~"))
 		harness.Must(c, os.Rename(filepath.Join(restored, "member"), current))
 	}
@@ -125,7 +126,7 @@ func (m *member) exportTo(members ...*member) {
 func (m *member) dryRunPosition() (position []int) {
 	c := m.cluster
 	c.Helper()
-	out := c.run(pontoontest.Binary(c.T), "etcd", "export", "--data-dir", m.dir, "--dry-run")
+	out := c.run(pontoontest.Binary(c.T), "etcd", "export", "--data-dir", m.Dir, "--dry-run")
 	for _, digits := range harness.Submatches(`last (?:term|index) (\d+)`, out) {
 		n, err := strconv.Atoi(digits)
 		harness.Must(c, err)

@@ -5,6 +5,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"pontoon/tests/etcd/launch"
 )
 
 // etcd is restored on two members, with the same IDs as before, while the first one still runs Pontoon. To that member,
@@ -53,7 +55,7 @@ func TestLeftoverMember(t *testing.T) {
 func (c *cluster) swapMajority(leaderPosition int) {
 	c.Helper()
 	killAll(c.members[:2]...)
-	start(c.pontoon, c.members[:2]...)
+	launch.Start(c.pontoon, c.members[:2]...)
 	c.members[2].waitForEtcdExit()
 	c.placeLeader(leaderPosition)
 }
@@ -75,7 +77,7 @@ func (c *cluster) checkKeepRunning(members ...*member) {
 	time.Sleep(5 * time.Second) // no member may exit in this time
 	for _, m := range members {
 		if !m.Running() || m.wasToldToExit() {
-			c.Fatalf("%s has exited, or was told to exit", m.name)
+			c.Fatalf("%s has exited, or was told to exit", m.Name)
 		}
 	}
 }

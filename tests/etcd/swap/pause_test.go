@@ -32,13 +32,13 @@ func TestPause(t *testing.T) {
 
 			second.swap()
 			peaks = append(peaks, second.trackMemory())
-			second.waitReady()
+			second.WaitReady()
 			w.waitForProgress()
 
 			third.waitForEtcdExit()
-			third.launch(c.pontoon)
+			third.Launch(c.pontoon)
 			peaks = append(peaks, third.trackMemory())
-			third.waitReady()
+			third.WaitReady()
 			w.finish(c.members...)
 			w.logPause()
 
@@ -61,7 +61,7 @@ func (c *cluster) fill(size int) {
 		puts.Go(func() error {
 			value := make([]byte, valueSize)
 			rand.Read(value)
-			_, err := c.members[0].client.Put(ctx, fmt.Sprint("data/", i), string(value))
+			_, err := c.members[0].Client.Put(ctx, fmt.Sprint("data/", i), string(value))
 			return err
 		})
 	}

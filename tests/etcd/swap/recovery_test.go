@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -29,15 +30,15 @@ func (w *writers) loseMajority() (survivor *member) {
 func (w *writers) checkRecovered() {
 	w.Helper()
 	survivor := w.members[0]
-	survivor.waitReady()
+	survivor.WaitReady()
 	if roster := survivor.roster(); len(roster) != 1 {
-		w.Fatalf("the members are %q; want only %s", roster, survivor.name)
+		w.Fatalf("the members are %q; want only %s", roster, survivor.Name)
 	}
 	w.promote(w.addLearner(w.pontoon))
 	w.check(w.members...)
 
 	// A recovery may skip revisions, so later writes are checked separately.
-	_, err := survivor.client.Delete(w.Context(), writePrefix, clientv3.WithPrefix())
+	_, err := survivor.Client.Delete(w.Context(), writePrefix, clientv3.WithPrefix())
 	harness.Must(w, err)
 	w.write().finish(w.members...)
 }
@@ -48,17 +49,17 @@ func TestForceNewCluster(t *testing.T) {
 	first := c.members[0]
 	w := c.write()
 	first.stop()
-	first.launch(c.pontoon, "--force-new-cluster")
+	first.Launch(c.pontoon, "--force-new-cluster")
 	if code := first.Wait(); code == 0 || !strings.Contains(first.Stderr(), "form a majority") {
 		t.Fatalf("exit code %d; want a refusal, because a majority is running", code)
 	}
-	start(c.etcd, first)
+	launch.Start(c.etcd, first)
 
 	w.loseMajority()
-	first.launch(c.pontoon, "--force-new-cluster")
-	first.waitReady()
+	first.Launch(c.pontoon, "--force-new-cluster")
+	first.WaitReady()
 	first.Kill()
-	first.launch(c.pontoon, "--force-new-cluster") // operators often leave the flag set
+	first.Launch(c.pontoon, "--force-new-cluster") // operators often leave the flag set
 	w.checkRecovered()
 }
 
@@ -68,8 +69,8 @@ func TestRecover(t *testing.T) {
 	w := c.write()
 	w.swapAll()
 	survivor := w.loseMajority()
-	c.run(pontoontest.Binary(t), "recover", "--data-dir", survivor.dir)
-	survivor.launch(c.pontoon)
+	c.run(pontoontest.Binary(t), "recover", "--data-dir", survivor.Dir)
+	survivor.Launch(c.pontoon)
 	w.checkRecovered()
 }
 
@@ -91,17 +92,17 @@ func TestRollingRestore(t *testing.T) {
 		first.restore(file)
 		first.waitForLog("restore it on every member")
 		discarded.finish(c.members[1:]...)
-		if first.ready() {
+		if first.Ready() {
 			t.Fatal("the restored member is ready, although a majority has the old data")
 		}
 
 		for _, m := range c.members[1:] {
 			m.restore(file)
-			m.waitReady()
+			m.WaitReady()
 		}
 		for _, m := range c.members {
 			if got := m.revisions(); !maps.Equal(got, want) {
-				t.Fatalf("the %d keys of %s differ from the %d in the snapshot", len(got), m.name, len(want))
+				t.Fatalf("the %d keys of %s differ from the %d in the snapshot", len(got), m.Name, len(want))
 			}
 		}
 		c.write().finish(c.members...)
@@ -113,7 +114,7 @@ func (m *member) restore(file string) {
 	m.cluster.Helper()
 	m.Stop()
 	m.replaceData(file)
-	m.launch(m.cluster.pontoon)
+	m.Launch(m.cluster.pontoon)
 }
 
 // restoreEtcd restores a snapshot on stopped members, starts etcd on them, and waits until they are ready.
@@ -122,15 +123,15 @@ func (c *cluster) restoreEtcd(file string, members ...*member) {
 	for _, m := range members {
 		m.replaceData(file)
 	}
-	start(c.etcd, members...)
+	launch.Start(c.etcd, members...)
 }
 
 // replaceData replaces the data directory of a stopped member with a snapshot.
 func (m *member) replaceData(file string) {
 	c := m.cluster
 	c.Helper()
-	harness.Must(c, os.RemoveAll(m.dir))
-	c.run(c.etcdutl, append([]string{"snapshot", "restore", file}, m.identity()...)...)
+	harness.Must(c, os.RemoveAll(m.Dir))
+	m.Restore(c.etcdutl, file)
 }
 
 // saveSnapshot does what etcdctl snapshot save does.
@@ -138,7 +139,7 @@ func (m *member) saveSnapshot() (file string) {
 	c := m.cluster
 	c.Helper()
 	file = filepath.Join(c.TempDir(), "snapshot.db")
-	_, err := snapshot.NewV3(zap.NewNop()).Save(c.Context(), m.clientConfig("", ""), file)
+	_, err := snapshot.NewV3(zap.NewNop()).Save(c.Context(), m.ClientConfig("", ""), file)
 	harness.Must(c, err)
 	return file
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/pontoontest"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/apps"
 	"pontoon/tests/internal/harness"
 )
@@ -24,7 +25,7 @@ const (
 // clients have the addresses of all members, use the default backoff, and keep running throughout.
 func TestWholeStory(t *testing.T) {
 	c := startEtcd(t)
-	applications := apps.New(t, c.endpoints())
+	applications := apps.New(t, launch.Endpoints(c.members...))
 	applications.AddObjects(16)
 	applications.Start(apps.Options{RewriteEvery: 8 * time.Second, LeaseTTL: leaseTTL})
 	s := &story{cluster: c, apps: applications, streams: startStreams(t, applications.Client)}
@@ -46,7 +47,7 @@ type story struct {
 
 func (s *story) dryRun() {
 	for _, m := range s.members {
-		s.run(pontoontest.Binary(s.T), append([]string{"etcd", "check", m.saveSnapshot(), "--"}, m.args()...)...)
+		s.run(pontoontest.Binary(s.T), append([]string{"etcd", "check", m.saveSnapshot(), "--"}, m.Args()...)...)
 	}
 	s.checkClients("the dry run")
 }
@@ -58,21 +59,21 @@ func (s *story) swap() {
 	s.takeBreak("the first swap")
 
 	second.Kill() // if it is the leader, the last member keeps forwarding lease renewals to its address
-	start(s.pontoon, second)
+	launch.Start(s.pontoon, second)
 	s.takeBreak("the second swap")
 
 	if last.Running() {
 		s.Fatal("the last etcd member is still running, although Pontoon has a leader")
 	}
 	last.waitForEtcdExit()
-	start(s.pontoon, last)
+	launch.Start(s.pontoon, last)
 	s.takeBreak("the last swap") // long enough for a lease to expire if Pontoon does not renew it
 	if n := s.apps.CompactedWatches(); n > 0 {
 		s.Fatalf("%d cache watches ended with a compaction error", n)
 	}
 	for _, m := range s.members {
 		if errors := harness.Submatches(`(.*"level":"error".*)`, m.Stderr()); len(errors) > 0 {
-			s.Errorf("%s has logged these errors during a correct swap, want none:\n%s", m.name, strings.Join(errors, "\n"))
+			s.Errorf("%s has logged these errors during a correct swap, want none:\n%s", m.Name, strings.Join(errors, "\n"))
 		}
 	}
 }
@@ -87,7 +88,7 @@ func (s *story) goBack() {
 
 	newest := slices.MaxFunc(s.members, compareLogs)
 	newest.exportTo(s.members...)
-	start(s.etcd, s.members...)
+	launch.Start(s.etcd, s.members...)
 	s.checkClients("the way back")
 }
 

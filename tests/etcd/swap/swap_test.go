@@ -1,6 +1,7 @@
 package swap
 
 import (
+	"crypto/x509"
 	"flag"
 	"math/rand/v2"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"pontoon/internal/testing/poll"
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -25,8 +27,8 @@ func (w *writers) swapMinority(m *member) {
 	m.swap()
 	m.waitForLog(waitingForMajority)
 	w.waitForProgress()
-	if m.ready() {
-		w.Fatalf("%s is ready, although a majority runs etcd", m.name)
+	if m.Ready() {
+		w.Fatalf("%s is ready, although a majority runs etcd", m.Name)
 	}
 }
 
@@ -36,11 +38,11 @@ func (w *writers) swapAll() {
 	w.swapMinority(w.members[0])
 
 	w.members[1].stop()
-	start(w.pontoon, w.members[1])
+	launch.Start(w.pontoon, w.members[1])
 	w.waitForProgress()
 
 	w.members[2].waitForEtcdExit()
-	start(w.pontoon, w.members[2])
+	launch.Start(w.pontoon, w.members[2])
 	w.waitForProgress()
 }
 
@@ -55,11 +57,11 @@ func (c *cluster) checkRoster(want []string) {
 // key.
 func TestRollingSwap(t *testing.T) {
 	c := newCluster(t)
-	c.usePeerTLS()
+	c.tls.Peers = launch.NewCertificate(t, t.TempDir(), x509.Certificate{})
 	c.create(3)
 	learner := c.addLearner(c.etcd)
 	roster := c.members[0].roster()
-	client := c.members[1].client
+	client := c.members[1].Client
 	lease, err := client.Grant(t.Context(), 600)
 	harness.Must(t, err)
 	_, err = client.Put(t.Context(), "leased", "", clientv3.WithLease(lease.ID))
@@ -68,7 +70,7 @@ func TestRollingSwap(t *testing.T) {
 	w := c.write()
 	w.swapMinority(learner)
 	w.swapAll()
-	learner.waitForClients()
+	learner.WaitForReads(clientv3.WithSerializable())
 	c.checkRoster(roster)
 	c.promote(learner)
 	w.finish(c.members...)
@@ -106,7 +108,7 @@ func TestAllKilled(t *testing.T) {
 			w := c.write()
 			w.waitForProgress()
 			killAll(c.members...)
-			start(c.pontoon, c.members...)
+			launch.Start(c.pontoon, c.members...)
 			w.finish(c.members...)
 		})
 	}
@@ -124,17 +126,17 @@ func TestDeadVoter(t *testing.T) {
 	outdated.Kill()
 	w.waitForProgress()
 	killAll(current, dead)
-	start(c.pontoon, outdated, current)
+	launch.Start(c.pontoon, outdated, current)
 	w.waitForProgress()
 	w.check(outdated, current)
 
-	dead.launch(c.etcd)
+	dead.Launch(c.etcd)
 	dead.waitForEtcdExit()
 	poll.Until(t, "a log message about the etcd member", func() bool { // it may have reached only one of the two
 		return strings.Contains(outdated.Stderr()+current.Stderr(), "is still running etcd and was told to exit")
 	})
 	w.waitForProgress()
-	start(c.pontoon, dead)
+	launch.Start(c.pontoon, dead)
 	w.finish(c.members...)
 }
 
@@ -143,7 +145,7 @@ func TestReplaceDeadVoter(t *testing.T) {
 	c := startEtcd(t)
 	w := c.write()
 	killAll(c.members...)
-	start(c.pontoon, c.members[:2]...)
+	launch.Start(c.pontoon, c.members[:2]...)
 	c.remove(c.members[2])
 	c.promote(c.addLearner(c.pontoon))
 	w.finish(c.members...)
@@ -165,7 +167,7 @@ func TestReplaceAllMembers(t *testing.T) {
 	}
 
 	killAll(c.members...)
-	start(c.pontoon, c.members...)
+	launch.Start(c.pontoon, c.members...)
 	w.finish(c.members...)
 	if roster := c.members[0].roster(); len(roster) != len(c.members) {
 		t.Errorf("the members are %q; want only the new ones", roster)
@@ -175,8 +177,8 @@ func TestReplaceAllMembers(t *testing.T) {
 // tryEtcd starts etcd, and reports whether it has accepted the data directory. Otherwise it has exited.
 func (m *member) tryEtcd() bool {
 	m.cluster.Helper()
-	m.launch(m.cluster.etcd)
-	poll.Until(m.cluster, "etcd to start or to exit", func() bool { return !m.Running() || get(m.peerURL+"/version") != "" })
+	m.Launch(m.cluster.etcd)
+	poll.Until(m.cluster, "etcd to start or to exit", func() bool { return !m.Running() || m.Get(m.PeerURL+"/version") != "" })
 	return m.Running() || m.wasToldToExit()
 }
 
@@ -195,32 +197,32 @@ func TestCrashes(t *testing.T) {
 		endEtcd()
 		done := false
 		for delay := 10 * time.Millisecond; !done; delay += time.Duration(random.Int64N(int64(delay))) {
-			m.launch(c.pontoon)
+			m.Launch(c.pontoon)
 			time.Sleep(delay) // the crash comes a little later each time
-			done = m.ready() || (i == 0 && strings.Contains(m.Stderr(), waitingForMajority))
+			done = m.Ready() || (i == 0 && strings.Contains(m.Stderr(), waitingForMajority))
 			crashed := c.members[random.IntN(i+1) : i+1] // it may include members that were swapped earlier
 			killAll(crashed...)
 
 			for _, earlier := range crashed[:len(crashed)-1] {
 				if earlier.tryEtcd() {
-					t.Fatalf("etcd has started on %s after its swap", earlier.name)
+					t.Fatalf("etcd has started on %s after its swap", earlier.Name)
 				}
-				earlier.launch(c.pontoon)
+				earlier.Launch(c.pontoon)
 			}
 			accepted := m.tryEtcd()
 			t.Logf("member %d was killed after %v; etcd has started: %v", i, delay.Round(time.Millisecond), accepted)
 			if accepted && done {
-				t.Fatalf("etcd has started on %s after its swap", m.name)
+				t.Fatalf("etcd has started on %s after its swap", m.Name)
 			}
 			if accepted {
 				w.waitForProgress()
 				endEtcd()
 			}
 			if delay > poll.Timeout {
-				t.Fatalf("%s does not finish its swap", m.name)
+				t.Fatalf("%s does not finish its swap", m.Name)
 			}
 		}
-		m.launch(c.pontoon)
+		m.Launch(c.pontoon)
 		w.waitForProgress()
 	}
 	w.finish(c.members...)
@@ -237,8 +239,8 @@ func TestWayBack(t *testing.T) {
 		t.Fatal("etcd has started, although it is locked out")
 	}
 
-	c.run("sh", "-ec", `cd "$0"; rm -r member/pontoon member/snap/db; mv member/snap/db.etcd member/snap/db`, first.dir)
-	start(c.etcd, first)
+	c.run("sh", "-ec", `cd "$0"; rm -r member/pontoon member/snap/db; mv member/snap/db.etcd member/snap/db`, first.Dir)
+	launch.Start(c.etcd, first)
 	w.check(first)
 
 	slices.Reverse(c.members) // etcd then needs the first member for its majority

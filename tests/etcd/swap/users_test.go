@@ -8,6 +8,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"pontoon/tests/etcd/launch"
 	"pontoon/tests/internal/harness"
 )
 
@@ -16,19 +17,19 @@ import (
 func TestUsers(t *testing.T) {
 	c := startEtcd(t)
 	first := c.members[0]
-	addUsers(t, first.client)
+	addUsers(t, first.Client)
 	want := first.rights()
-	root, err := first.connect("root", "root")
+	root, err := first.Connect("root", "root")
 	harness.Must(t, err)
 	before, err := root.Get(t.Context(), "", clientv3.WithFromKey())
 	harness.Must(t, err)
-	reader, err := first.connect("reader", "reader")
+	reader, err := first.Connect("reader", "reader")
 	harness.Must(t, err)
 	if _, err := reader.Put(t.Context(), "b", "denied"); err == nil {
 		t.Fatal("etcd has accepted a write without a permission")
 	}
 	killAll(c.members...)
-	start(c.pontoon, c.members...)
+	launch.Start(c.pontoon, c.members...)
 
 	after, err := root.Get(t.Context(), "", clientv3.WithFromKey()) // the client logs in again by itself
 	harness.Must(t, err)
@@ -39,7 +40,7 @@ func TestUsers(t *testing.T) {
 		got := m.rights()
 		for _, line := range got {
 			if !slices.Contains(want, line) {
-				t.Errorf("only on %s: %s", m.name, line)
+				t.Errorf("only on %s: %s", m.Name, line)
 			}
 		}
 		for _, line := range want {
@@ -107,7 +108,7 @@ func (m *member) rights() (results []string) {
 		record := func(request string, err error) {
 			results = append(results, fmt.Sprintf("user %q: %s: %v", user, request, err))
 		}
-		client, err := m.connect(user, user)
+		client, err := m.Connect(user, user)
 		record("login", err)
 		if err != nil {
 			continue

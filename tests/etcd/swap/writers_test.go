@@ -62,7 +62,7 @@ func (w *writers) writeTo(ctx context.Context, m *member) {
 	for pace := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-pace {
 		key := writePrefix + rand.Text()
 		attempt, cancel := context.WithTimeout(w.Context(), time.Second)
-		resp, err := m.client.Put(attempt, key, key)
+		resp, err := m.Client.Put(attempt, key, key)
 		cancel()
 		if err != nil {
 			continue // the key may or may not exist
@@ -103,7 +103,7 @@ func (w *writers) check(members ...*member) {
 		revisions := m.revisions()
 		for _, write := range writes {
 			if got := revisions[write.key]; got != write.revision {
-				w.Fatalf("%s has %s at revision %d, but it was acknowledged at %d", m.name, write.key, got, write.revision)
+				w.Fatalf("%s has %s at revision %d, but it was acknowledged at %d", m.Name, write.key, got, write.revision)
 			}
 		}
 	}
@@ -124,8 +124,8 @@ func (w *writers) logPause() {
 func (m *member) revisions() map[string]int64 {
 	m.cluster.Helper()
 	var resp *clientv3.GetResponse
-	m.cluster.retry("read from "+m.name, func(ctx context.Context) (err error) {
-		resp, err = m.client.Get(ctx, writePrefix, clientv3.WithPrefix(),
+	m.cluster.retry("read from "+m.Name, func(ctx context.Context) (err error) {
+		resp, err = m.Client.Get(ctx, writePrefix, clientv3.WithPrefix(),
 			clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortAscend))
 		return err
 	})
@@ -134,7 +134,7 @@ func (m *member) revisions() map[string]int64 {
 	for i, e := range resp.Kvs {
 		want := resp.Kvs[0].ModRevision + int64(i)
 		if e.ModRevision != want || e.Version != 1 || string(e.Value) != string(e.Key) {
-			m.cluster.Fatalf("%s has %v; want version 1 at revision %d, with the key as its value", m.name, e, want)
+			m.cluster.Fatalf("%s has %v; want version 1 at revision %d, with the key as its value", m.Name, e, want)
 		}
 		revisions[string(e.Key)] = e.ModRevision
 	}
