@@ -1,10 +1,14 @@
 package frontend
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
 )
 
@@ -28,25 +32,80 @@ func (r *Request) CheckOpen() error {
 	switch {
 	case a.IsOpen():
 		return nil
-	case errors.Is(err, errs.ReadTimeout): // its outcome is unknown, so clients would not retry a write
-		return errs.Outdated
 	case err != nil:
-		return err
+		return notApplied(err)
 	}
 	return errs.AwaitingRestore
 }
 
-// writersFirst is how long lists wait after a cluster has opened. The registrations in a backup have expired, so a
-// reader that returned together with the services would find almost none of them. Services need about 2 s to register
-// again.
-const writersFirst = 4 * time.Second
-
-// ListDelay returns how long a request for a range of keys must wait because the cluster has just opened.
-func (r *Request) ListDelay() time.Duration {
-	if r.Access.LastClosed == nil || r.Access.LastClosed() == nil {
-		return 0
+// notApplied returns the error for a request that could not start because a read has failed. The outcome of a timeout
+// is unknown, so clients would not retry a write.
+func notApplied(err error) error {
+	if errors.Is(err, errs.ReadTimeout) {
+		return errs.Outdated
 	}
-	return max(writersFirst-time.Since(*r.Access.LastClosed()), 0)
+	return err
+}
+
+// AwaitWriters delays a request for a range of keys if the cluster has just opened; see access.Opening.
+func (r *Request) AwaitWriters() error {
+	for delay := r.Access.Opening.ListDelay(); delay > 0; delay = r.Access.Opening.ListDelay() {
+		if err := r.Pause(delay, "services are registering again after a restore"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// WhyLocksWait is the reason for a pause until the locks of a lost cluster have expired.
+const WhyLocksWait = "clients may still hold locks of the lost cluster"
+
+// AwaitOldLocks delays a command that could acquire a lock if the cluster has just opened; see access.Opening.
+func (r *Request) AwaitOldLocks(s Store, command *kv.Command) error {
+	if !r.Access.Opening.MayDelayLocks() {
+		return nil
+	}
+	puts := command.ConditionalLeasedPuts()
+	if len(puts) == 0 {
+		return nil
+	}
+
+	var longest time.Duration
+	findLongest := func(v *kv.View) error {
+		for _, put := range puts {
+			lease, _ := v.Lease(put.Lease) // if it is unknown, the command will fail
+			if ttl := max(put.TTL, lease.TTL); ttl <= access.MaxLockTTL {
+				longest = max(longest, ttl)
+			}
+		}
+		return nil
+	}
+	// The read is linearizable, because another member may have just granted the lease.
+	err := r.Wait(func(ctx context.Context) error { return s.Read(ctx, ReadOptions{}, false, findLongest) })
+	if err != nil {
+		return notApplied(err)
+	}
+	return r.Pause(r.Access.Opening.LockDelay(longest), WhyLocksWait)
+}
+
+// Pause delays a request. The delay counts only against a timeout that the client has chosen.
+func (r *Request) Pause(d time.Duration, why string) error {
+	if d <= 0 {
+		return nil
+	}
+	hasDeadline := !r.Deadline.IsZero()
+	if hasDeadline && !r.ClientChoseDeadline {
+		r.Deadline = r.Deadline.Add(d)
+	}
+	tooLong := hasDeadline && time.Until(r.Deadline) <= d
+	if tooLong || wait.Sleep(r.Context, d) != nil {
+		return &errs.Error{
+			Err:    errs.Outdated,
+			Detail: fmt.Sprintf("the request must wait for %v, because %s", d.Round(time.Millisecond), why),
+			Hint:   "retry after that time, or raise the timeout",
+		}
+	}
+	return nil
 }
 
 // authorizeWhileClosed is Authorize for the calls that a closed cluster serves. It does not reject an unknown token,

@@ -33,6 +33,7 @@ type testNode struct {
 	url     string
 	server  *Server
 	propose func() // called by Propose, if not nil
+	opening *access.Opening
 
 	renewCalls  atomic.Int64
 	shortestTTL atomic.Int64 // of the latest renewal
@@ -191,7 +192,7 @@ func (n *testNode) startAs(t testing.TB, node Node, changes ...func(*frontend.Li
 	for _, change := range changes {
 		change(&limits)
 	}
-	who := &access.Access{Tokens: n, Log: zap.NewNop()}
+	who := &access.Access{Tokens: n, Log: zap.NewNop(), Opening: n.opening}
 	l, err := conns.Listen("127.0.0.1:0", "--listen-etcd", 100)
 	if err != nil {
 		t.Fatal(err)

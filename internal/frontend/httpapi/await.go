@@ -2,13 +2,12 @@ package httpapi
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/wait"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 )
 
 // This file serves a cluster that is closed until a restore is complete; see kv.State.AwaitsRestore.
@@ -25,7 +24,7 @@ func (c *Call) checkOpen() error {
 		return nil
 	}
 	if err == nil && c.readsRange() {
-		return c.pause(c.req.ListDelay(), "services are registering again after a restore")
+		return c.req.AwaitWriters()
 	}
 	return err
 }
@@ -36,24 +35,6 @@ func (c *Call) readsRange() bool {
 	isList := c.route.path == "/v1/kv" && !c.mutates()
 	isProbe := c.opt.limit == 1 && !c.opt.has(optSpan)
 	return (isList && !isProbe) || c.route.path == "/v1/watch"
-}
-
-// pause delays a request. The delay counts only against a timeout that the client has chosen.
-func (c *Call) pause(d time.Duration, why string) error {
-	if d <= 0 {
-		return nil
-	}
-	if !c.opt.has(optTimeout) {
-		c.req.Deadline = c.req.Deadline.Add(d)
-	}
-	if time.Until(c.req.Deadline) <= d || wait.Sleep(c.req.Context, d) != nil {
-		return &errs.Error{
-			Err:    errs.Outdated,
-			Detail: fmt.Sprintf("the request must wait for %v, because %s", d.Round(time.Millisecond), why),
-			Hint:   "retry after that time, or raise the timeout",
-		}
-	}
-	return nil
 }
 
 // usesData reports whether the response depends on the keys, leases or tokens.
@@ -109,7 +90,7 @@ func (im *importer) finishRestore() error {
 				"to serve the keys to everyone, add allow_anonymous=true")
 	}
 
-	if err := c.pause(im.untilSafeToOpen(), "clients may still hold locks of the lost cluster"); err != nil {
+	if err := c.req.Pause(im.untilSafeToOpen(), frontend.WhyLocksWait); err != nil {
 		return err
 	}
 	command.Wall = time.Now().UnixMilli()
@@ -122,18 +103,14 @@ func (im *importer) finishRestore() error {
 	return nil
 }
 
-// A restore waits for the longest TTL in the backup that does not exceed maxLockWait. A lock may be newer than the
-// backup, so the restore waits at least for the default TTL of pontoon lock.
-const (
-	minLockWait = 10 * time.Second
-	maxLockWait = time.Minute
-)
+// minLockWait is the default TTL of locks and registrations. A restore waits at least that long, so that the members
+// need not delay them afterward, each for a different time; see access.Opening.
+const minLockWait = 10 * time.Second
 
-// untilSafeToOpen returns how long the cluster must stay closed. The lost cluster ended before this member started, so
-// a TTL later, its clients have given up their locks. A fast restore must also wait until the counter of kv.SkipTo has
-// caught up with its revisions.
+// untilSafeToOpen returns how long the cluster must stay closed: until the clients of the lost cluster have given up the
+// locks in the backup. A fast restore must also wait until the counter of kv.SkipTo has caught up with its revisions.
 func (im *importer) untilSafeToOpen() time.Duration {
-	locksEnd := im.c.api.started.Add(max(im.lockTTL, minLockWait))
+	locksEnd := im.c.req.Access.Opening.Started.Add(max(im.lockTTL, minLockWait))
 	caughtUp := im.began.Add(time.Duration(im.done.Put) * kv.RevisionInterval)
 	return max(time.Until(locksEnd), time.Until(caughtUp))
 }

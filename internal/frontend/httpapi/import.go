@@ -19,6 +19,7 @@ import (
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
 )
 
 // An import is NDJSON with one entry or delete per line (see package backupfile). There are two kinds:
@@ -47,7 +48,7 @@ type importer struct {
 	// The remaining fields are for a restore.
 	began   time.Time     // when it first skipped revisions
 	floor   int64         // what bumpFloor has reserved so far
-	lockTTL time.Duration // the longest TTL so far that does not exceed maxLockWait
+	lockTTL time.Duration // the longest TTL so far that does not exceed access.MaxLockTTL
 
 	saved      []kv.SavedToken    // the tokens to restore
 	savedBytes int                // of all tokens in the backup
@@ -277,7 +278,7 @@ func (im *importer) add(e *backupfile.Line) {
 
 	if !e.Delete {
 		chunk.puts++
-		if e.FullTTL <= maxLockWait {
+		if e.FullTTL <= access.MaxLockTTL {
 			im.lockTTL = max(im.lockTTL, e.FullTTL)
 		}
 		if e.Expired {

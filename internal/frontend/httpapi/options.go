@@ -293,6 +293,7 @@ var queryOptions = map[string]queryOption{
 	"timeout": {optTimeout, "a duration such as 5s, above 0 and at most TIMEOUT", func(c *Call, v string) bool {
 		d, err := time.ParseDuration(v)
 		c.req.Deadline = c.start.Add(d)
+		c.req.ClientChoseDeadline = true
 		return err == nil && d > 0 && d <= c.api.limits.MaxTimeout
 	}},
 	"consistency": {optConsistency, "linearizable or stale", func(c *Call, v string) bool {
