@@ -45,6 +45,7 @@ func TestUpgradeFromEarlierFormats(t *testing.T) {
 		}
 		for name, test := range tests {
 			t.Run(build.commit+"/"+name, func(t *testing.T) {
+				t.Parallel()
 				s := harness.NewCluster(t, 3)
 				u := &upgrade{Cluster: s, format: build.format, level: build.level, old: old, current: s.Binary}
 				s.Binary = old
