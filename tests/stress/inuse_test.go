@@ -40,7 +40,8 @@ func guideSizes(memoryBytes int64) (dataBytes, diskBytes int64) {
 }
 
 // A cluster with default settings, and with as much data as the sizing guide allows, keeps serving its applications
-// during maintenance, and while an operator undoes mistakes. See docs/contributing/testing.md.
+// during maintenance, and while an operator undoes mistakes. No member may run out of space, and no job may fail or get
+// a wrong result. See docs/contributing/testing.md.
 func TestClusterInUse(t *testing.T) {
 	dataBytes, diskBytes := guideSizes(*inUseMemory << 20)
 	s := startInUseCluster(t, *inUseMemory<<20, diskBytes)

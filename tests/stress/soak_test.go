@@ -37,7 +37,9 @@ var (
 	soakChild    = flag.Bool("soak.child", false, "TestSoak: set by the test for the process that runs a cluster")
 )
 
-// TestSoak combines all kinds of faults for hours. See docs/contributing/testing.md.
+// TestSoak runs for hours; see docs/contributing/testing.md. Each round combines crashes, network faults, membership
+// changes, a restore, a slow disk, wrong clocks and a malicious client, and checks the clients' histories. Member 1 is
+// not restarted, and its heap, open files and goroutines must not keep growing.
 func TestSoak(t *testing.T) {
 	if *soakDir == "" {
 		t.Skip("takes hours: run make soak")

@@ -33,7 +33,8 @@ func TestDocsNames(t *testing.T) {
 		}
 		docs = append(docs, found...)
 	}
-	for _, page := range append(docs, "ARCHITECTURE.md", "CONTRIBUTING.md", "Makefile", ".ci/run") {
+	docs = append(docs, "ARCHITECTURE.md", "CONTRIBUTING.md", "Makefile", ".ci/run", "internal/testing/lint/mutantlist_test.go")
+	for _, page := range docs {
 		text := read(t, page)
 		for _, pattern := range testPatterns(text) {
 			if !slices.ContainsFunc(all, regexp.MustCompile(pattern).MatchString) {

@@ -26,7 +26,8 @@
 // entries (loseEntries) or separates the leader (deposeLeader), a needed voter stays slow (needSlowVoter), or the links
 // become slow (slowDownLinks). Within seconds, all members must accept writes and reads and have the same data again,
 // and every response that a client received must have been correct. Only a loss that the guarantee of package handshake
-// does not cover waives some of these checks; the markers that begin with "seed/" count how often that happens.
+// does not cover waives some of these checks; the markers that begin with "seed/" count how often that happens. After a
+// rollback that no peer could detect, only the handshake is checked, and that no intact member retires.
 //
 // Random numbers must be drawn in an order that depends only on the seed. To check a change that should not affect
 // behavior, compare the traces of all seeds before and after it: go test -run 'TestSim$' -sim.trace=all .

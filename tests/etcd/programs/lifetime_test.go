@@ -48,7 +48,7 @@ type plan struct {
 }
 
 // Real clients live through the events in the life of a cluster, and none of them may fare worse than with etcd. Each
-// does one job with an unmodified library, and has no retry code. docs/contributing/testing.md explains the results.
+// does one job with an unmodified library, and has no retry code.
 func TestLifetime(t *testing.T) {
 	events := slices.DeleteFunc(slices.Clone(lifeEvents), func(e event) bool { return !matches(t, *onlyEvents, e.name) })
 	clusters := clientRows(t)

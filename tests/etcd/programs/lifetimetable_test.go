@@ -18,12 +18,12 @@ import (
 // hold leases of 10 s, which the outage can end. Clients that do not work with the logins of etcd 3.7 have rows for 3.4.
 const referenceDir = "testdata/lifetime"
 
-// result says how a client has fared in an event. Higher is worse.
+// result says how a client has fared in an event. Higher is worse, and resultClosed always fails the test.
 type result int
 
 const (
-	resultOK     result = iota // it does its job
-	resultTold                 // it has failed, and its program was told
+	resultOK     result = iota // it has got the next change, written again, or kept its lease
+	resultTold                 // it has failed, and its program was told; Patroni has demoted its primary
 	resultSilent               // it has failed, and its program was not told
 	resultAbsent               // it could not start
 	resultClosed               // it is a Go watch, and has ended for another reason than a compaction, such as a login
