@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
 )
@@ -47,65 +46,61 @@ func notApplied(err error) error {
 	return err
 }
 
-// AwaitWriters delays a request for a range of keys if the cluster has just opened; see access.Opening.
-func (r *Request) AwaitWriters() error {
-	for delay := r.Access.Opening.ListDelay(); delay > 0; delay = r.Access.Opening.ListDelay() {
-		if err := r.Pause(delay, "services are registering again after a restore"); err != nil {
-			return err
-		}
+// writersFirst is how long lists wait after a cluster has opened. The registrations in a backup have expired, so a
+// reader that returned together with the services would find almost none of them. Services need about 2 s to register
+// again.
+const writersFirst = 4 * time.Second
+
+// ListDelay returns how long a request for a range of keys must wait because the cluster has just opened.
+func (r *Request) ListDelay() time.Duration {
+	if r.Access.LastClosed == nil || r.Access.LastClosed() == nil {
+		return 0
 	}
-	return nil
+	return max(writersFirst-time.Since(*r.Access.LastClosed()), 0)
 }
 
-// WhyLocksWait is the reason for a pause until the locks of a lost cluster have expired.
+// The lost cluster ended before this member started, so a TTL later, its clients have given up their locks. A restore
+// always waits for MinLockWait, the default TTL of locks and registrations, and for the longer TTLs in its backup, up to
+// MaxLockWait.
+const (
+	MinLockWait = 10 * time.Second
+	MaxLockWait = time.Minute
+)
+
+// WhyLocksWait is the reason for a wait until the locks of a lost cluster have expired.
 const WhyLocksWait = "clients may still hold locks of the lost cluster"
 
-// AwaitOldLocks delays a command that could acquire a lock if the cluster has just opened; see access.Opening.
-func (r *Request) AwaitOldLocks(s Store, command *kv.Command) error {
-	if !r.Access.Opening.MayDelayLocks() {
-		return nil
+// LockDelay returns how long a command must wait because it could acquire a lock, and the cluster has just opened. The
+// restore has not waited for a lock that is newer than its backup. Contenders usually have the holder's TTL.
+func (r *Request) LockDelay(s Store, command *kv.Command) (time.Duration, error) {
+	a := r.Access
+	if a.LastClosed == nil || a.LastClosed() == nil || time.Since(a.Started) >= MaxLockWait {
+		return 0, nil
 	}
 	puts := command.ConditionalLeasedPuts()
 	if len(puts) == 0 {
-		return nil
+		return 0, nil
 	}
 
-	var longest time.Duration
-	findLongest := func(v *kv.View) error {
+	var delay time.Duration
+	findDelay := func(v *kv.View) error {
 		for _, put := range puts {
 			lease, _ := v.Lease(put.Lease) // if it is unknown, the command will fail
-			if ttl := max(put.TTL, lease.TTL); ttl <= access.MaxLockTTL {
-				longest = max(longest, ttl)
+			if ttl := max(put.TTL, lease.TTL); ttl > MinLockWait && ttl <= MaxLockWait {
+				delay = max(delay, time.Until(a.Started.Add(ttl)))
 			}
 		}
 		return nil
 	}
 	// The read is linearizable, because another member may have just granted the lease.
-	err := r.Wait(func(ctx context.Context) error { return s.Read(ctx, ReadOptions{}, false, findLongest) })
-	if err != nil {
-		return notApplied(err)
-	}
-	return r.Pause(r.Access.Opening.LockDelay(longest), WhyLocksWait)
+	err := r.Wait(func(ctx context.Context) error { return s.Read(ctx, ReadOptions{}, false, findDelay) })
+	return delay, notApplied(err)
 }
 
-// Pause delays a request. The delay counts only against a timeout that the client has chosen.
-func (r *Request) Pause(d time.Duration, why string) error {
-	if d <= 0 {
-		return nil
-	}
-	hasDeadline := !r.Deadline.IsZero()
-	if hasDeadline && !r.ClientChoseDeadline {
-		r.Deadline = r.Deadline.Add(d)
-	}
-	tooLong := hasDeadline && time.Until(r.Deadline) <= d
-	if tooLong || wait.Sleep(r.Context, d) != nil {
-		return &errs.Error{
-			Err:    errs.Outdated,
-			Detail: fmt.Sprintf("the request must wait for %v, because %s", d.Round(time.Millisecond), why),
-			Hint:   "retry after that time, or raise the timeout",
-		}
-	}
-	return nil
+// MustWait returns the error for a request that cannot run yet, because the cluster is opening.
+func MustWait(d time.Duration, why, hint string) error {
+	detail := fmt.Sprintf("the request must wait for %v, because %s", d.Round(time.Millisecond), why)
+	return &errs.Error{Err: errs.Outdated, Detail: detail, Hint: hint}
 }
 
 // authorizeWhileClosed is Authorize for the calls that a closed cluster serves. It does not reject an unknown token,

@@ -79,6 +79,33 @@ func TestProcessEtcdListsWaitForServices(t *testing.T) {
 	}
 }
 
+// A lock that is newer than the backup waits for its TTL, but a registration with the same TTL returns at once.
+func TestProcessLocksWaitAfterRestore(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 1)
+	command := func(args ...string) *harness.Process {
+		return harness.Launch(t, s.Dir, []string{"PONTOON_ENDPOINTS=" + s.ClientURL(1)}, args...)
+	}
+	command("register", "web/1", "up", "--ttl", "30s")
+	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/v1/kv/web/1", "")
+
+	s.Kill(1)
+	s.DeleteData(1)
+	started := time.Now()
+	p := s.Spawn(1, "--await-restore")
+	p.WaitReady()
+	p.Want(http.StatusOK, http.MethodPost, "/v1/kv?restore=true", strings.Join(backupLines("config/", 1), ""))
+	lock := command("lock", "job", "--ttl", "30s", "--timeout", "1m", "--", "true")
+	p.WaitForStatus(http.StatusOK, http.MethodGet, "/v1/kv/web/1", "")
+	if took := time.Since(started); took >= 30*time.Second {
+		t.Errorf("the service has registered again after %v, want less than its TTL", took)
+	}
+	lock.WantExit(0)
+	if took := time.Since(started); took < 30*time.Second {
+		t.Errorf("the lock was acquired after %v, want at least its TTL", took)
+	}
+}
+
 // Members that start from a bumped snapshot agree on one skip to the clock, also if they all crash at once.
 func TestProcessBumpedInitialData(t *testing.T) {
 	t.Parallel()

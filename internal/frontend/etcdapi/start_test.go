@@ -15,7 +15,6 @@ import (
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/poll"
 )
 
@@ -90,8 +89,7 @@ func TestLocksWaitAfterARestore(t *testing.T) {
 	} {
 		n := newTestNode()
 		safeAt := time.Now().Add(300 * time.Millisecond)
-		n.opening = &access.Opening{Started: safeAt.Add(-time.Minute)}
-		n.opening.SawClosed()
+		n.restored = safeAt.Add(-time.Minute)
 		n.start(t)
 		session, err := concurrency.NewSession(n.dial(t, clientv3.Config{}), concurrency.WithTTL(60))
 		if err != nil {

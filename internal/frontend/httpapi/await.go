@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -24,7 +25,7 @@ func (c *Call) checkOpen() error {
 		return nil
 	}
 	if err == nil && c.readsRange() {
-		return c.req.AwaitWriters()
+		return c.pause(c.req.ListDelay(), "services are registering again after a restore")
 	}
 	return err
 }
@@ -35,6 +36,33 @@ func (c *Call) readsRange() bool {
 	isList := c.route.path == "/v1/kv" && !c.mutates()
 	isProbe := c.opt.limit == 1 && !c.opt.has(optSpan)
 	return (isList && !isProbe) || c.route.path == "/v1/watch"
+}
+
+// pause delays a request. The delay counts only against a timeout that the client has chosen.
+func (c *Call) pause(d time.Duration, why string) error {
+	if d <= 0 {
+		return nil
+	}
+	if !c.opt.has(optTimeout) {
+		c.req.Deadline = c.req.Deadline.Add(d)
+	}
+	if time.Until(c.req.Deadline) <= d || wait.Sleep(c.req.Context, d) != nil {
+		return frontend.MustWait(d, why, "retry after that time, or raise the timeout")
+	}
+	return nil
+}
+
+// checkOldLocks refuses a command that could acquire a lock too soon after a restore. Clients retry, as they did while
+// the cluster was closed. A registration is not refused, because its readers would miss it.
+func (c *Call) checkOldLocks(command *kv.Command) error {
+	if c.opt.has(optPreferRegistration) {
+		return nil
+	}
+	delay, err := c.req.LockDelay(c.api.backend, command)
+	if err != nil || delay <= 0 {
+		return err
+	}
+	return frontend.MustWait(delay, frontend.WhyLocksWait, "retry after that time")
 }
 
 // usesData reports whether the response depends on the keys, leases or tokens.
@@ -90,7 +118,7 @@ func (im *importer) finishRestore() error {
 				"to serve the keys to everyone, add allow_anonymous=true")
 	}
 
-	if err := c.req.Pause(im.untilSafeToOpen(), frontend.WhyLocksWait); err != nil {
+	if err := c.pause(im.untilSafeToOpen(), frontend.WhyLocksWait); err != nil {
 		return err
 	}
 	command.Wall = time.Now().UnixMilli()
@@ -103,14 +131,10 @@ func (im *importer) finishRestore() error {
 	return nil
 }
 
-// minLockWait is the default TTL of locks and registrations. A restore waits at least that long, so that the members
-// need not delay them afterward, each for a different time; see access.Opening.
-const minLockWait = 10 * time.Second
-
-// untilSafeToOpen returns how long the cluster must stay closed: until the clients of the lost cluster have given up the
-// locks in the backup. A fast restore must also wait until the counter of kv.SkipTo has caught up with its revisions.
+// untilSafeToOpen returns how long the cluster must stay closed because of old locks; see frontend.MinLockWait. A fast
+// restore must also wait until the counter of kv.SkipTo has caught up with its revisions.
 func (im *importer) untilSafeToOpen() time.Duration {
-	locksEnd := im.c.req.Access.Opening.Started.Add(max(im.lockTTL, minLockWait))
+	locksEnd := im.c.req.Access.Started.Add(max(im.lockTTL, frontend.MinLockWait))
 	caughtUp := im.began.Add(time.Duration(im.done.Put) * kv.RevisionInterval)
 	return max(time.Until(locksEnd), time.Until(caughtUp))
 }

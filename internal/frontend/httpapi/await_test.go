@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,14 +8,13 @@ import (
 	"time"
 
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend/access"
 )
 
 func newClosedStore(t *testing.T) *tokenStore {
 	s := newTokenStore(t, true)
 	s.State = kv.NewClosedState()
 	s.access.MayBeClosed = s.AwaitsRestore
-	s.access.Opening = &access.Opening{Started: time.Now()}
+	s.access.Started = time.Now()
 	return s
 }
 
@@ -88,10 +86,8 @@ func TestListsWaitForWriters(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := newTokenStore(t, true)
 			s.do(put("k", "v"))
-			s.access.Opening = &access.Opening{}
-			s.access.Opening.SawClosed()
-			time.Sleep(time.Second)
 			began := time.Now()
+			s.access.LastClosed = func() *time.Time { return new(began.Add(-time.Second)) }
 			method, target, _ := strings.Cut(call, " ")
 			if a := ask(t, s, method, target, "", "Authorization: Bearer ptn_root_s"); a.Status != 200 {
 				t.Errorf("%s returned %d: %s", call, a.Status, a.Body)
@@ -103,49 +99,44 @@ func TestListsWaitForWriters(t *testing.T) {
 	}
 }
 
-// newOpenedStore returns a store that a restore has just opened, 10 s after the member's start. It has lease 7, with a TTL
-// of 30 s.
-func newOpenedStore(t *testing.T) *tokenStore {
-	s := newTokenStore(t, true)
-	s.access.Opening = &access.Opening{Started: time.Now()}
-	time.Sleep(10 * time.Second)
-	s.access.Opening.SawClosed()
-	s.do(kv.Command{Op: kv.OpGrant, Lease: 7, TTL: 30 * time.Second})
-	return s
-}
-
-const (
-	rootHeader = "Authorization: Bearer ptn_root_s"
-	ifAbsent   = "If-None-Match: *"
-)
-
 // The backup lacks these locks, so the restore has not waited for them.
 func TestLocksWaitForTheirTTL(t *testing.T) {
-	const isFree = `{"if":[{"key":"lock","exists":false}],`
+	const (
+		ifAbsent = "If-None-Match: *"
+		isFree   = `{"if":[{"key":"lock","exists":false}],`
+	)
 	for _, row := range []struct {
-		call, header, body string
-		status             int
-		waits              time.Duration
+		call, body string
+		headers    []string
+		accepted   time.Duration // since the member's start
 	}{
-		{"PUT /v1/kv/lock?ttl=45s", ifAbsent, "", 201, 35 * time.Second},
-		{"PUT /v1/kv/lock?ttl=1m", ifAbsent, "", 201, 50 * time.Second},
-		{"PUT /v1/kv/lock?lease=7", ifAbsent, "", 201, 20 * time.Second},
-		{"PUT /v1/kv/lock?ttl=45s&timeout=30s", ifAbsent, "", 503, 0},
-		{"PUT /v1/kv/lock?ttl=10s", ifAbsent, "", 201, 0},
-		{"PUT /v1/kv/lock?ttl=1h", ifAbsent, "", 201, 0},
-		{"PUT /v1/kv/setting", ifAbsent, "", 201, 0},
-		{"PUT /v1/kv/service?ttl=45s", "", "", 201, 0},
-		{"POST /v1/leases", "", `{"ttl":"45s"}`, 201, 0},
-		{"POST /v1/txn", "", isFree + `"then":[{"put":{"key":"lock","value":"","lease":"7"}}]}`, 200, 20 * time.Second},
-		{"POST /v1/txn", "", isFree + `"else":[{"put":{"key":"lock","value":"","ttl":"15s"}}]}`, 200, 5 * time.Second},
-		{"POST /v1/txn", "", `{"then":[{"put":{"key":"service","value":"","lease":"7"}}]}`, 200, 0},
+		{"PUT /v1/kv/lock?ttl=45s", "", []string{ifAbsent}, 45 * time.Second},
+		{"PUT /v1/kv/lock?ttl=1m", "", []string{ifAbsent}, time.Minute},
+		{"PUT /v1/kv/lock?lease=7", "", []string{ifAbsent}, 30 * time.Second},
+		{"PUT /v1/kv/lock?ttl=10s", "", []string{ifAbsent}, 0},
+		{"PUT /v1/kv/lock?ttl=1h", "", []string{ifAbsent}, 0},
+		{"PUT /v1/kv/setting", "", []string{ifAbsent}, 0},
+		{"PUT /v1/kv/service?ttl=45s", "", nil, 0},
+		{"PUT /v1/kv/service?ttl=45s", "", []string{ifAbsent, "Prefer: return=representation, registration"}, 0},
+		{"POST /v1/leases", `{"ttl":"45s"}`, nil, 0},
+		{"POST /v1/txn", isFree + `"then":[{"put":{"key":"lock","value":"","lease":"7"}}]}`, nil, 30 * time.Second},
+		{"POST /v1/txn", isFree + `"else":[{"put":{"key":"lock","value":"","ttl":"15s"}}]}`, nil, 15 * time.Second},
+		{"POST /v1/txn", `{"then":[{"put":{"key":"service","value":"","lease":"7"}}]}`, nil, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := newOpenedStore(t)
-			began := time.Now()
+			s := newTokenStore(t, true)
+			s.access.Started = time.Now()
+			s.access.LastClosed = func() *time.Time { return &s.access.Started }
+			s.do(kv.Command{Op: kv.OpGrant, Lease: 7, TTL: 30 * time.Second})
 			method, target, _ := strings.Cut(row.call, " ")
-			a := ask(t, s, method, target, row.body, rootHeader, cmp.Or(row.header, "Accept: */*"))
-			if got := time.Since(began); a.Status != row.status || got != row.waits {
+			headers := append(row.headers, "Authorization: Bearer ptn_root_s")
+
+			a := ask(t, s, method, target, row.body, headers...)
+			for a.Status == 503 && strings.Contains(a.Body, "locks of the lost cluster") {
+				time.Sleep(time.Second)
+				a = ask(t, s, method, target, row.body, headers...)
+			}
+			if got := time.Since(s.access.Started); a.Status >= 300 || got != row.accepted {
 				t.Errorf("%+v: returned %d after %v: %s", row, a.Status, got, a.Body)
 			}
 		})
@@ -154,27 +145,10 @@ func TestLocksWaitForTheirTTL(t *testing.T) {
 
 func TestLocksDoNotWaitAfterARestart(t *testing.T) {
 	s := newTokenStore(t, true)
-	s.access.Opening = &access.Opening{Started: time.Now()}
-	if a := ask(t, s, "PUT", "/v1/kv/lock?ttl=1m&timeout=30s", "", rootHeader, ifAbsent); a.Status != 201 {
+	s.access.Started = time.Now()
+	s.access.LastClosed = func() *time.Time { return nil }
+	a := ask(t, s, "PUT", "/v1/kv/lock?ttl=1m", "", "Authorization: Bearer ptn_root_s", "If-None-Match: *")
+	if a.Status != 201 {
 		t.Errorf("the lock returned %d, want 201: %s", a.Status, a.Body)
 	}
-}
-
-// A service registers again as if it acquired a lock. A lock that is acquired later delays no list.
-func TestListsWaitForDelayedRegistrations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newOpenedStore(t)
-		go func() {
-			time.Sleep(time.Second)
-			ask(t, s, "PUT", "/v1/kv/web/1?ttl=30s", "", rootHeader, ifAbsent)
-		}()
-		if got := s.as(t, "root", 200, "GET /v1/kv?prefix=web/", ""); !strings.Contains(got, `"web/1"`) {
-			t.Errorf("the list lacks the service: %s", got)
-		}
-
-		if a := ask(t, s, "PUT", "/v1/kv/lock?ttl=1m&timeout=1s", "", rootHeader, ifAbsent); a.Status != 503 {
-			t.Errorf("the lock returned %d, want 503: %s", a.Status, a.Body)
-		}
-		s.as(t, "root", 200, "GET /v1/kv?prefix=web/&timeout=1s", "")
-	})
 }

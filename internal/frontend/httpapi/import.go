@@ -19,7 +19,6 @@ import (
 	"pontoon/internal/data/kvjson"
 	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 )
 
 // An import is NDJSON with one entry or delete per line (see package backupfile). There are two kinds:
@@ -48,7 +47,7 @@ type importer struct {
 	// The remaining fields are for a restore.
 	began   time.Time     // when it first skipped revisions
 	floor   int64         // what bumpFloor has reserved so far
-	lockTTL time.Duration // the longest TTL so far that does not exceed access.MaxLockTTL
+	lockTTL time.Duration // the longest TTL so far that does not exceed frontend.MaxLockWait
 
 	saved      []kv.SavedToken    // the tokens to restore
 	savedBytes int                // of all tokens in the backup
@@ -278,7 +277,7 @@ func (im *importer) add(e *backupfile.Line) {
 
 	if !e.Delete {
 		chunk.puts++
-		if e.FullTTL <= access.MaxLockTTL {
+		if e.FullTTL <= frontend.MaxLockWait {
 			im.lockTTL = max(im.lockTTL, e.FullTTL)
 		}
 		if e.Expired {
