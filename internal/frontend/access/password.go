@@ -74,12 +74,12 @@ var knownKey = rand.Text()
 
 // logins are the logins in progress, and those that have succeeded.
 type logins struct {
-	slots  fairshare.Slots // for each client address
+	slots  fairshare.Slots          // for each client address
+	queues fairshare.Queues[string] // by client address
 	failed rateLimit
 	mu     struct {
 		sync.Mutex
-		queues map[string]*queue     // by client address
-		known  map[string]knownLogin // by user
+		known map[string]knownLogin // by user
 	}
 }
 
@@ -93,38 +93,6 @@ type knownLogin struct {
 // hashInput returns a hash that identifies the input of a derivation.
 func hashInput(password, salt string) [sha256.Size]byte {
 	return sha256.Sum256([]byte(knownKey + salt + password))
-}
-
-// queue lets the requests from one address proceed one at a time, in order. It exists only while it contains a request.
-type queue struct {
-	turn *semaphore.Weighted
-	size int // guarded by logins.mu
-}
-
-// enter adds a request to the queue of an address. The caller must call leave.
-func (l *logins) enter(host string) *queue {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.mu.queues == nil {
-		l.mu.queues = map[string]*queue{}
-	}
-	q := l.mu.queues[host]
-	if q == nil {
-		q = &queue{turn: semaphore.NewWeighted(1)}
-		l.mu.queues[host] = q
-	}
-	q.size++
-	return q
-}
-
-func (l *logins) leave(host string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	q := l.mu.queues[host]
-	q.size--
-	if q.size == 0 {
-		delete(l.mu.queues, host)
-	}
 }
 
 // recall returns the last successful login of a user, or the zero value.
@@ -157,19 +125,14 @@ func (c *Caller) host() string {
 // compute runs a slow function once it is the turn of the client's address and a CPU is available. It returns
 // errs.Overloaded if ctx ends first.
 func (c *Caller) compute(ctx context.Context, f func()) error {
-	host := c.host()
-	q := c.Access.logins.enter(host)
-	defer c.Access.logins.leave(host)
-	if q.turn.Acquire(ctx, 1) != nil {
-		return errs.LimitLogins.Reached()
-	}
-	defer q.turn.Release(1)
-	if cpus.Acquire(ctx, 1) != nil {
-		return errs.LimitLogins.Reached()
-	}
-	defer cpus.Release(1)
-	f()
-	return nil
+	return c.Access.logins.queues.InTurn(ctx, c.host(), errs.LimitLogins, func() error {
+		if cpus.Acquire(ctx, 1) != nil {
+			return errs.LimitLogins.Reached()
+		}
+		defer cpus.Release(1)
+		f()
+		return nil
+	})
 }
 
 // derive returns the token for a password, and the hash of its secret.

@@ -124,8 +124,8 @@ func TestAddressesTakeTurns(t *testing.T) {
 		}
 		release()
 		clients.Wait()
-		if rejected.Load() != guesses || len(a.logins.mu.queues) > 0 {
-			t.Errorf("%d guesses were checked, and %d queues remain", rejected.Load(), len(a.logins.mu.queues))
+		if rejected.Load() != guesses || a.logins.queues.Len() > 0 {
+			t.Errorf("%d guesses were checked, and %d logins are still queued", rejected.Load(), a.logins.queues.Len())
 		}
 	})
 }

@@ -3,8 +3,6 @@ package fairshare
 import (
 	"context"
 	"math/bits"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"pontoon/internal/base/metrics"
@@ -77,7 +75,8 @@ func (c *Claim) MustWait() bool { return c.wanted > 0 }
 func (c *Claim) Wait(ctx context.Context) error {
 	n := c.wanted
 	c.wanted = 0
-	err := c.budget.inTurn(ctx, c.budget.queueFor(c.principal, n), func() error { return c.reserve(ctx, n) })
+	b := c.budget
+	err := b.queues.InTurn(ctx, b.queueFor(c.principal, n), b.Name, func() error { return c.reserve(ctx, n) })
 	if err != nil {
 		return err
 	}
@@ -124,21 +123,6 @@ func (c *Claim) Await(ctx context.Context, b *Budget, principal string, n int64,
 	return c.Wait(ctx)
 }
 
-// inTurn joins a queue, and calls reserve on reaching the front. It returns errs.Overloaded if ctx ends before that.
-func (b *Budget) inTurn(ctx context.Context, key queueKey, reserve func() error) error {
-	turn := b.queues.join(key)
-	defer b.queues.leave(key)
-	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
-	case <-ctx.Done():
-	}
-	if ctx.Err() != nil {
-		return b.Name.Reached()
-	}
-	return reserve()
-}
-
 // Held returns the n reserved bytes, and the budget that they are in.
 func (c *Claim) Held() (b *Budget, n int64) { return c.budget, c.held }
 
@@ -157,17 +141,8 @@ func (c *Claim) Release() {
 	}
 }
 
-// claimQueues serves waiting claims in arrival order. Only the first claim in a queue tries to reserve
-// memory, so a release does not wake thousands of goroutines.
-type claimQueues struct {
-	length atomic.Int64 // the total length of all queues
-	mu     struct {
-		sync.Mutex
-		byKey map[queueKey]*claimQueue // no queue is empty
-	}
-}
-
-// queueKey selects a queue. Except in Budget.Huge, a claim waits neither behind another token, whose share may be used
+// queueKey selects a claim's queue. Only the first claim in a queue tries to reserve memory, so a release does not wake
+// thousands of goroutines. Except in Budget.Huge, a claim waits neither behind another token, whose share may be used
 // up, nor behind a claim of more than twice its size.
 type queueKey struct {
 	principal string
@@ -181,51 +156,9 @@ func (b *Budget) queueFor(principal string, n int64) queueKey {
 	return queueKey{principal, bits.Len64(uint64(n))}
 }
 
-type claimQueue struct {
-	turn   chan struct{} // a semaphore with one slot, which the first claim holds
-	length int
-}
-
-func (q *claimQueues) has(key queueKey) bool {
-	if q.length.Load() == 0 { // every watch event gets here, so avoid the lock
-		return false
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.mu.byKey[key] != nil
-}
-
-// join counts a claim until leave is called, and returns the queue's semaphore.
-func (q *claimQueues) join(key queueKey) chan struct{} {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.mu.byKey == nil {
-		q.mu.byKey = map[queueKey]*claimQueue{}
-	}
-	queue := q.mu.byKey[key]
-	if queue == nil {
-		queue = &claimQueue{turn: make(chan struct{}, 1)}
-		q.mu.byKey[key] = queue
-	}
-	queue.length++
-	q.length.Add(1)
-	return queue.turn
-}
-
-func (q *claimQueues) leave(key queueKey) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	queue := q.mu.byKey[key]
-	queue.length--
-	q.length.Add(-1)
-	if queue.length == 0 {
-		delete(q.mu.byKey, key)
-	}
-}
-
 // WaitingClaims returns the number of claims that are waiting for this budget, or for b.Huge.
 func (b *Budget) WaitingClaims() int {
-	n := int(b.queues.length.Load())
+	n := b.queues.Len()
 	if b.Huge != nil {
 		n += b.Huge.WaitingClaims()
 	}

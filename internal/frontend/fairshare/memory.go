@@ -65,7 +65,7 @@ type Budget struct {
 
 	inOrder bool // no claim overtakes another, so even one that needs the whole budget gets its turn
 	bytes   Slots
-	queues  claimQueues
+	queues  Queues[queueKey]
 	waiting atomic.Int32
 	freed   wait.Value[struct{}] // stored when memory is released while a request is waiting
 }
