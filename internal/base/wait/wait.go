@@ -112,6 +112,13 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
+// Canceled is a context that has already ended.
+var Canceled = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
 // Signal wakes the receiver of c, which has capacity 1. It never blocks: pending signals count as one.
 func Signal(c chan<- struct{}) {
 	select {

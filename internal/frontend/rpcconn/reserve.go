@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/fairshare"
 )
 
@@ -57,17 +58,10 @@ func (c *Conn) Identify(principal string) {
 // maxUnreserved is the number of bytes for which a connection can start calls before it waits for memory.
 const maxUnreserved = 2 * CallBytes
 
-// expired is a context for callers that cannot wait.
-var expired = func() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
-}()
-
 // Admit reserves the memory for the call whose header has just been read, or returns the error for the budget's limit.
 // It does not wait. Only the reading goroutine may call it.
 func (c *Conn) Admit() error {
-	err := c.reserve(expired, CallBytes)
+	err := c.reserve(wait.Canceled, CallBytes)
 	// A few calls may start without memory if the whole budget is exhausted, rather than only the token's share. The
 	// next Read then waits for memory.
 	if err != nil && c.unreserved() <= maxUnreserved && c.mu.budget.exhausted(CallBytes) {
@@ -149,7 +143,7 @@ func (c *Conn) reserve(ctx context.Context, maxBytes int64) error {
 	n := min(c.mu.used-c.mu.reserved, maxBytes)
 	hasNoToken := budget.Budget == &c.pool.limits.Memory.Public
 	if hasNoToken && c.mu.used > budget.Limit/16 {
-		ctx = expired // no legitimate client needs this much without a token, so it must not make logins wait
+		ctx = wait.Canceled // no legitimate client needs this much without a token, so it must not make logins wait
 	}
 	c.mu.Unlock()
 	if n <= 0 {
