@@ -15,6 +15,7 @@ import (
 
 	"pontoon/client"
 	"pontoon/internal/base/shell"
+	"pontoon/internal/base/wait"
 )
 
 // This file implements the connection options that etcd operators need: etcd's default address, client certificates and
@@ -151,10 +152,8 @@ func (c *call) keepTrying(ctx context.Context, work func() error) error {
 		if !client.IsTemporary(err) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, time.Second) != nil {
 			return nil
-		case <-time.After(time.Second):
 		}
 		c.options.OnRetry(err)
 	}

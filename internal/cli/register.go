@@ -14,6 +14,7 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/wait"
 )
 
 const (
@@ -103,10 +104,8 @@ func (c *call) stayRegistered(ctx context.Context, ttl time.Duration) error {
 		}
 
 		warning.Do(func() { c.warn("could not register %s; trying again: %v", oneLine(c.args[0]), explain(err, nil)) })
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, rejectedPause) != nil {
 			return nil
-		case <-time.After(rejectedPause):
 		}
 	}
 }
