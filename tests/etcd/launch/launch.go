@@ -99,7 +99,9 @@ func Single(t *testing.T, snapshot string, flags ...string) *Member {
 	if snapshot != "" {
 		m.Restore(Tool(t, Etcdutl), snapshot)
 	}
-	Start(Tool(t, Etcd), m)
+	m.Launch(Tool(t, Etcd))
+	// etcd never reports that it is ready if it requires authentication, and lacks the user root.
+	m.WaitFor("to serve clients", func() bool { return m.Get(m.ClientURL+"/version") != "" })
 	return m
 }
 

@@ -61,7 +61,6 @@ func TestUsers(t *testing.T) {
 	t.Run("restart", check)
 }
 
-// addUsers creates users and roles with each kind of permission, and enables authentication.
 // etcd must not serve keys that required a token in Pontoon, although a snapshot cannot contain tokens.
 func TestTokensOnly(t *testing.T) {
 	member := pontoontest.Start(t).Members[0]
@@ -78,6 +77,7 @@ func TestTokensOnly(t *testing.T) {
 	}
 }
 
+// addUsers creates users and roles with each kind of permission, and enables authentication.
 func addUsers(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	ctx, must := t.Context(), func(_ any, err error) { t.Helper(); harness.Must(t, err) }
