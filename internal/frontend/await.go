@@ -70,8 +70,12 @@ const (
 // WhyLocksWait is the reason for a wait until the locks of a lost cluster have expired.
 const WhyLocksWait = "clients may still hold locks of the lost cluster"
 
+// timeToGiveUp is how long a lock's holder may need to reconnect and to stop, once its renewal is due.
+const timeToGiveUp = 3 * time.Second
+
 // LockDelay returns how long a command must wait because it could acquire a lock, and the cluster has just opened. The
-// restore has not waited for a lock that is newer than its backup. Contenders usually have the holder's TTL.
+// restore has not waited for a lock that is newer than its backup. Its holder learns of the loss at the next renewal,
+// within a third of the TTL, and contenders usually have the same TTL.
 func (r *Request) LockDelay(s Store, command *kv.Command) (time.Duration, error) {
 	a := r.Access
 	if a.LastClosed == nil || a.LastClosed() == nil || time.Since(a.Started) >= MaxLockWait {
@@ -87,7 +91,9 @@ func (r *Request) LockDelay(s Store, command *kv.Command) (time.Duration, error)
 		for _, put := range puts {
 			lease, _ := v.Lease(put.Lease) // if it is unknown, the command will fail
 			if ttl := max(put.TTL, lease.TTL); ttl > MinLockWait && ttl <= MaxLockWait {
-				delay = max(delay, time.Until(a.Started.Add(ttl)))
+				untilExpired := time.Until(a.Started.Add(ttl))
+				untilNoticed := time.Until(a.LastClosed().Add(ttl/3 + timeToGiveUp))
+				delay = max(delay, min(untilExpired, untilNoticed))
 			}
 		}
 		return nil

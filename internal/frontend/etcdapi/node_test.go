@@ -33,7 +33,7 @@ type testNode struct {
 	url      string
 	server   *Server
 	propose  func()    // called by Propose, if not nil
-	restored time.Time // if it is set, the member has started at that time, and has waited for a restore
+	restored time.Time // if it is set, the member has started at that time, and a restore has just ended
 
 	renewCalls  atomic.Int64
 	shortestTTL atomic.Int64 // of the latest renewal
@@ -195,7 +195,7 @@ func (n *testNode) startAs(t testing.TB, node Node, changes ...func(*frontend.Li
 	who := &access.Access{Tokens: n, Log: zap.NewNop()}
 	if !n.restored.IsZero() {
 		who.Started = n.restored
-		who.LastClosed = func() *time.Time { return &n.restored }
+		who.LastClosed = func() *time.Time { return new(time.Now()) }
 	}
 	l, err := conns.Listen("127.0.0.1:0", "--listen-etcd", 100)
 	if err != nil {

@@ -100,7 +100,7 @@ func TestListsWaitForWriters(t *testing.T) {
 }
 
 // The backup lacks these locks, so the restore has not waited for them.
-func TestLocksWaitForTheirTTL(t *testing.T) {
+func TestLocksWaitForOldHolders(t *testing.T) {
 	const (
 		ifAbsent = "If-None-Match: *"
 		isFree   = `{"if":[{"key":"lock","exists":false}],`
@@ -108,25 +108,26 @@ func TestLocksWaitForTheirTTL(t *testing.T) {
 	for _, row := range []struct {
 		call, body string
 		headers    []string
-		accepted   time.Duration // since the member's start
+		accepted   time.Duration // since the cluster has opened, 10 s after the member's start
 	}{
-		{"PUT /v1/kv/lock?ttl=45s", "", []string{ifAbsent}, 45 * time.Second},
-		{"PUT /v1/kv/lock?ttl=1m", "", []string{ifAbsent}, time.Minute},
-		{"PUT /v1/kv/lock?lease=7", "", []string{ifAbsent}, 30 * time.Second},
+		{"PUT /v1/kv/lock?ttl=45s", "", []string{ifAbsent}, 18 * time.Second},
+		{"PUT /v1/kv/lock?ttl=1m", "", []string{ifAbsent}, 23 * time.Second},
+		{"PUT /v1/kv/lock?lease=7", "", []string{ifAbsent}, 13 * time.Second},
 		{"PUT /v1/kv/lock?ttl=10s", "", []string{ifAbsent}, 0},
 		{"PUT /v1/kv/lock?ttl=1h", "", []string{ifAbsent}, 0},
 		{"PUT /v1/kv/setting", "", []string{ifAbsent}, 0},
 		{"PUT /v1/kv/service?ttl=45s", "", nil, 0},
 		{"PUT /v1/kv/service?ttl=45s", "", []string{ifAbsent, "Prefer: return=representation, registration"}, 0},
 		{"POST /v1/leases", `{"ttl":"45s"}`, nil, 0},
-		{"POST /v1/txn", isFree + `"then":[{"put":{"key":"lock","value":"","lease":"7"}}]}`, nil, 30 * time.Second},
-		{"POST /v1/txn", isFree + `"else":[{"put":{"key":"lock","value":"","ttl":"15s"}}]}`, nil, 15 * time.Second},
+		{"POST /v1/txn", isFree + `"then":[{"put":{"key":"lock","value":"","lease":"7"}}]}`, nil, 13 * time.Second},
+		{"POST /v1/txn", isFree + `"else":[{"put":{"key":"lock","value":"","ttl":"15s"}}]}`, nil, 5 * time.Second},
 		{"POST /v1/txn", `{"then":[{"put":{"key":"service","value":"","lease":"7"}}]}`, nil, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newTokenStore(t, true)
-			s.access.Started = time.Now()
-			s.access.LastClosed = func() *time.Time { return &s.access.Started }
+			opened := time.Now()
+			s.access.Started = opened.Add(-10 * time.Second)
+			s.access.LastClosed = func() *time.Time { return &opened }
 			s.do(kv.Command{Op: kv.OpGrant, Lease: 7, TTL: 30 * time.Second})
 			method, target, _ := strings.Cut(row.call, " ")
 			headers := append(row.headers, "Authorization: Bearer ptn_root_s")
@@ -136,7 +137,7 @@ func TestLocksWaitForTheirTTL(t *testing.T) {
 				time.Sleep(time.Second)
 				a = ask(t, s, method, target, row.body, headers...)
 			}
-			if got := time.Since(s.access.Started); a.Status >= 300 || got != row.accepted {
+			if got := time.Since(opened); a.Status >= 300 || got != row.accepted {
 				t.Errorf("%+v: returned %d after %v: %s", row, a.Status, got, a.Body)
 			}
 		})
