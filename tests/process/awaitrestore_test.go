@@ -21,6 +21,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -221,6 +222,8 @@ func TestProcessSimultaneousRestores(t *testing.T) {
 	s := harness.StartCluster(t, 1, "--await-restore")
 	p := s.Procs[1]
 	c := newRestoreClient(t, client.Options{Endpoints: s.ClientURLs()})
+	// Otherwise, the second restore would wait for old locks, and the member would give up on the stalled one meanwhile.
+	time.Sleep(frontend.MinLockWait)
 	first := stallRestore(t, c, "first/")
 
 	// A file that is not a backup does not disturb the running restore.
