@@ -6,7 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/effort"
 )
+
+func TestMain(m *testing.M) { effort.Main(m) }
 
 // The search in this file visits every state of a small etcd cluster whose members are swapped at any moment, while the
 // others keep electing leaders, committing entries and changing the voters. The swapped members run the real election.
