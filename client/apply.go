@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strconv"
 
 	"pontoon/api"
 )
@@ -76,20 +75,12 @@ func (c *Client) Apply(ctx context.Context, prefix string, export io.Reader, o *
 
 func (o *ApplyOptions) query(prefix string) url.Values {
 	q := url.Values{"prefix": {prefix}}
-	for name, on := range map[string]bool{
-		"delete":          o.Delete,
-		"dry_run":         o.DryRun,
-		"keys":            o.KeysOnly,
-		"skip_folders":    o.SkipFolders,
-		"allow_anonymous": o.AllowAnonymous,
-	} {
-		if on {
-			q.Set(name, "true")
-		}
-	}
-	if o.IfRevision != 0 {
-		q.Set("if_revision", strconv.FormatInt(o.IfRevision, 10))
-	}
+	option(q, "delete", "true", o.Delete)
+	option(q, "dry_run", "true", o.DryRun)
+	option(q, "keys", "true", o.KeysOnly)
+	option(q, "skip_folders", "true", o.SkipFolders)
+	option(q, "allow_anonymous", "true", o.AllowAnonymous)
+	number(q, "if_revision", o.IfRevision)
 	option(q, "guard", o.Guard, o.Guard != "")
 	return q
 }
