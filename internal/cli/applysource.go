@@ -18,38 +18,30 @@ import (
 
 // This file contains what apply and diff share: their flags, and how they send a source to a member.
 
-// folderFlag is the --prefix of apply, diff and export.
-type folderFlag struct{ values []string }
-
-func addFolderFlag(c *cobra.Command, usage string) *folderFlag {
-	f := &folderFlag{}
-	c.Flags().StringArrayVar(&f.values, "prefix", nil, usage)
-	return f
-}
-
-// get returns the prefix, or a usage error.
-func (f *folderFlag) get() (string, error) {
+// onlyFolder returns the --prefix of apply, diff or export, given all values of that flag, or a usage error.
+func onlyFolder(prefixes []string) (string, error) {
 	switch {
-	case len(f.values) != 1 || f.values[0] == "":
+	case len(prefixes) != 1 || prefixes[0] == "":
 		return "", &exitError{2, "exactly one --prefix is required, such as --prefix prod/"}
-	case !strings.HasSuffix(f.values[0], "/"):
+	case !strings.HasSuffix(prefixes[0], "/"):
 		return "", &exitError{2, fmt.Sprintf("--prefix must end in a slash, because prod would include production; "+
-			"did you mean %q?", f.values[0]+"/")}
+			"did you mean %q?", prefixes[0]+"/")}
 	}
-	return f.values[0], nil
+	return prefixes[0], nil
 }
 
 // matchFlags are the flags of the commands that compare a source with the keys.
 type matchFlags struct {
-	prefix  *folderFlag
-	from    string
-	noGit   bool
-	options client.ApplyOptions
-	backup  sourceFlags
+	prefixes []string
+	from     string
+	noGit    bool
+	options  client.ApplyOptions
+	backup   sourceFlags
 }
 
 func addMatchFlags(c *cobra.Command) *matchFlags {
-	f := &matchFlags{prefix: addFolderFlag(c, "the keys that start with `P`, which must end in a slash")}
+	f := &matchFlags{}
+	c.Flags().StringArrayVar(&f.prefixes, "prefix", nil, "the keys that start with `P`, which must end in a slash")
 	c.Flags().StringVar(&f.from, "from-prefix", "", "in a file, take the keys that start with `OLD`, and replace OLD with P")
 	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
 	c.Flags().BoolVar(&f.noGit, "no-git", false, "read all files of a Git checkout as they are, including ignored ones")
@@ -77,7 +69,7 @@ type match struct {
 
 // withMatch opens the source in the command's argument, and calls run.
 func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
-	prefix, err := f.prefix.get()
+	prefix, err := onlyFolder(f.prefixes)
 	if err != nil {
 		return err
 	}

@@ -24,10 +24,11 @@ The command needs only the right to read P.`,
 		Example: "  pontoon export --prefix staging/ config\n" +
 			"  pontoon export --prefix team/ > team.tmp && mv team.tmp team.ndjson",
 	}
-	folder := addFolderFlag(command, "export the keys that start with `P`, which must end in a slash")
+	prefixes := command.Flags().StringArray("prefix", nil,
+		"export the keys that start with `P`, which must end in a slash")
 	read := addReadFlags(command)
 	return clusterCommand(command, 0, 1, func(c *call) error {
-		prefix, err := folder.get()
+		prefix, err := onlyFolder(*prefixes)
 		if err != nil {
 			return err
 		}
