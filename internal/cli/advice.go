@@ -26,14 +26,10 @@ func (s survey) advice() (all []string) {
 		all = append(all, "start each member that is not responding, or check the network; "+
 			`if a member's disk is lost, see "Replace a lost machine" in docs/runbook.md`)
 	}
-	if advice := s.backupAdvice(); advice != "" {
-		all = append(all, advice)
-	}
-	if advice := s.historyAdvice(); advice != "" {
-		all = append(all, advice)
-	}
-	if advice := s.upgradeAdvice(); advice != "" {
-		all = append(all, advice)
+	for _, advice := range []string{s.backupAdvice(), s.historyAdvice(), s.upgradeAdvice()} {
+		if advice != "" {
+			all = append(all, advice)
+		}
 	}
 	if n := s.voters(); n > 0 && n%2 == 0 {
 		all = append(all, fmt.Sprintf("%d voters tolerate no more failures than %d: add or remove one", n, n-1))
@@ -86,9 +82,13 @@ func (s survey) rewordAdvice() {
 	}
 }
 
-// findSmallDisks adds advice for each member that has no room for all of its backups, or for updates of its data.
-func (s survey) findSmallDisks() {
+// adviseEachMember adds the advice that follows from a member's own status: its peer port bypasses authentication, or
+// it has no room for updates of its data or for all of its backups.
+func (s survey) adviseEachMember() {
 	for i, m := range s {
+		if m.status.PeerPortUnprotected {
+			s[i].advice = append(s[i].advice, config.PeerPortAdvice)
+		}
 		if sizes := m.status.Sizes; sizes.VolumeLimitBytes > 0 && sizes.DataBytes > sizes.VolumeLimitBytes {
 			s[i].advice = append(s[i].advice, "the volume is too small for the data and --disk-reserve, "+
 				"so writes may stop: enlarge it")
@@ -123,15 +123,6 @@ func (s survey) upgradeAdvice() string {
 		parts = append(parts, build+" on member "+strings.Join(builds[build], ", "))
 	}
 	return "the members run different builds (" + strings.Join(parts, "; ") + "): finish the upgrade"
-}
-
-// findUnprotectedPeerPorts adds advice for each member whose peer port bypasses authentication.
-func (s survey) findUnprotectedPeerPorts() {
-	for i, m := range s {
-		if m.status.PeerPortUnprotected {
-			s[i].advice = append(s[i].advice, config.PeerPortAdvice)
-		}
-	}
 }
 
 // compareFlags adds advice for each flag whose value is not shared by a majority of the responding members.
