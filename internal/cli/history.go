@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
@@ -194,12 +194,7 @@ func describeAction(a *api.Action) string {
 }
 
 // countKeys returns "1 key", or "1,200 keys".
-func countKeys[N int | int64](n N) string {
-	if n == 1 {
-		return "1 key"
-	}
-	return humanize.Comma(int64(n)) + " keys"
-}
+func countKeys[N int | int64](n N) string { return english.Plural(int(n), "key", "") }
 
 func (c *call) eraseHistory(yes bool) error {
 	if len(c.args) > 0 {
