@@ -423,26 +423,16 @@ func (m Member) checkAnnouncement() error {
 		return fmt.Errorf("%w: a member can have a name of at most %d bytes, and at most %d etcd URLs",
 			errs.BadRequest, maxURLBytes, maxURLs)
 	}
-	if err := checkClientURL(m.ClientURL); err != nil {
-		return err
-	}
-	for _, u := range m.EtcdURLs {
-		if err := checkClientURL(u); err != nil {
-			return err
+	for _, u := range append([]string{m.ClientURL}, m.EtcdURLs...) {
+		if u == "" {
+			continue
 		}
-	}
-	return nil
-}
-
-func checkClientURL(u string) error {
-	if u == "" {
-		return nil
-	}
-	if len(u) > maxURLBytes {
-		return fmt.Errorf("%w: the client URL has %d bytes; the limit is %d", errs.BadRequest, len(u), maxURLBytes)
-	}
-	if _, err := ParseURL(u); err != nil {
-		return fmt.Errorf("%w: client URL: %v", errs.BadRequest, err)
+		if len(u) > maxURLBytes {
+			return fmt.Errorf("%w: the client URL has %d bytes; the limit is %d", errs.BadRequest, len(u), maxURLBytes)
+		}
+		if _, err := ParseURL(u); err != nil {
+			return fmt.Errorf("%w: client URL: %v", errs.BadRequest, err)
+		}
 	}
 	return nil
 }
