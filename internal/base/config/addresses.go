@@ -189,18 +189,14 @@ func (c *Config) checkOverlaps() (err error) {
 	return err
 }
 
-// overlaps reports whether e and other cannot both be opened.
+// overlaps reports whether e and other cannot both be opened, because they are the same socket, or cover the same port
+// on the same IP address.
 func (e Endpoint) overlaps(other Endpoint) bool {
 	if e.Socket || other.Socket {
 		return e.Socket && other.Socket && filepath.Clean(e.Addr) == filepath.Clean(other.Addr)
 	}
-	return overlap(e.Addr, other.Addr)
-}
-
-// overlap reports whether two listen addresses cover the same port on the same IP address.
-func overlap(a, b string) bool {
-	hostA, portA := splitListenAddr(a)
-	hostB, portB := splitListenAddr(b)
+	hostA, portA := splitListenAddr(e.Addr)
+	hostB, portB := splitListenAddr(other.Addr)
 	isFixed := portA != "" && portA != "0"
 	return isFixed && portA == portB && (hostA == hostB || hostA == "" || hostB == "")
 }
