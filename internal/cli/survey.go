@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/identity"
@@ -161,14 +163,11 @@ func (s survey) commitStalled() bool {
 
 // countUp returns a text such as "2 of 3 members are up".
 func countUp(up, all int, noun string) string {
-	if all != 1 {
-		noun += "s"
-	}
 	verb := "are"
 	if up == 1 || all == 1 {
 		verb = "is"
 	}
-	return fmt.Sprintf("%d of %d %s %s up", up, all, noun, verb)
+	return fmt.Sprintf("%d of %d %s %s up", up, all, english.PluralWord(all, noun, ""), verb)
 }
 
 // statuses returns the status of each member that has responded.
