@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -84,15 +83,9 @@ func (c *Call) serveApply() error {
 }
 
 // current returns a clone of the current state. A plan must notice hidden changes too; undo.Match does not name them.
-func (a *applyCall) current() (view *kv.View, err error) {
+func (a *applyCall) current() (*kv.View, error) {
 	a.renewDeadline()
-	err = a.c.req.Read(func(ctx context.Context) error {
-		return a.c.api.backend.Read(ctx, frontend.ReadOptions{ShowHidden: true}, true, func(v *kv.View) error {
-			view = v
-			return nil
-		})
-	})
-	return view, err
+	return a.c.req.Clone(a.c.api.backend, frontend.ReadOptions{ShowHidden: true})
 }
 
 func (a *applyCall) renewDeadline() {

@@ -8,7 +8,6 @@
 package undosource
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -56,16 +55,11 @@ type Query struct {
 
 // Prepare sets the base, and returns the source. Neither keeps the history in memory.
 func (u *Finder) Prepare() (undo.Source, error) {
-	var state *kv.State
-	err := u.Request.Read(func(ctx context.Context) error {
-		return u.Store.Read(ctx, frontend.ReadOptions{ShowHidden: u.Request.SeesHidden()}, true, func(v *kv.View) error {
-			state = v.State() // a clone
-			return nil
-		})
-	})
+	clone, err := u.Request.Clone(u.Store, frontend.ReadOptions{ShowHidden: u.Request.SeesHidden()})
 	if err != nil {
 		return nil, err
 	}
+	state := clone.State()
 	base, err := u.view(state, u.BaseRevision)
 	if err != nil {
 		return nil, err
