@@ -22,8 +22,7 @@ import (
 // again.
 type applyCall struct {
 	undo.Match
-	c       *Call
-	timeout time.Duration // for each wait on the store
+	c *Call
 }
 
 const (
@@ -48,7 +47,7 @@ func (c *Call) serveApply() error {
 		}
 	}
 
-	a := &applyCall{c: c, timeout: c.req.Deadline.Sub(c.start)}
+	a := &applyCall{c: c}
 	a.Match = undo.Match{
 		Prefix:        c.opt.prefix,
 		Delete:        c.opt.isOn(optDelete),
@@ -84,14 +83,8 @@ func (c *Call) serveApply() error {
 
 // current returns a clone of the current state. A plan must notice hidden changes too; undo.Match does not name them.
 func (a *applyCall) current() (*kv.View, error) {
-	a.renewDeadline()
+	a.c.renewDeadline()
 	return a.c.req.Clone(a.c.api.backend, frontend.ReadOptions{ShowHidden: true})
-}
-
-func (a *applyCall) renewDeadline() {
-	if !a.c.opt.has(optTimeout) {
-		a.c.req.Deadline = time.Now().Add(a.timeout)
-	}
 }
 
 func (a *applyCall) readSource() error {
@@ -132,7 +125,7 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 		}
 
 		d.Assumption.Strict = d.Assumption.Strict || attempt <= strictApplyAttempts
-		a.renewDeadline()
+		c.renewDeadline()
 		res, err := c.execute(d.Command())
 		switch {
 		case res.Refused == kv.RefusedCondition:

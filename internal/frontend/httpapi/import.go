@@ -36,9 +36,8 @@ import (
 type importer struct {
 	c         *Call
 	lines     *backupfile.Reader
-	restore   bool // the lines are a backup
-	streaming bool // false for an import in one piece
-	timeout   time.Duration
+	restore   bool   // the lines are a backup
+	streaming bool   // false for an import in one piece
 	series    uint64 // see kv.Command.Series and kv.Command.Restore
 	chunk     importChunk
 	done      api.Imported
@@ -84,7 +83,6 @@ func (c *Call) importKeys() error {
 	im := importer{
 		c:         c,
 		series:    max(rand.Uint64(), 1),
-		timeout:   c.req.Deadline.Sub(c.start),
 		restore:   c.opt.isOn(optRestore),
 		streaming: !c.opt.isOn(optAtomic | optIdempotency),
 		tokens:    api.RestoredTokens{Names: []string{}}, // never null in JSON
@@ -172,8 +170,8 @@ func (im *importer) withRevision(run func() error) error {
 
 // renewDeadline sets the deadline for the next wait of a streamed import.
 func (im *importer) renewDeadline() {
-	if im.streaming && !im.c.opt.has(optTimeout) {
-		im.c.req.Deadline = time.Now().Add(im.timeout)
+	if im.streaming {
+		im.c.renewDeadline()
 	}
 }
 

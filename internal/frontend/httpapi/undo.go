@@ -24,9 +24,8 @@ type undoCall struct {
 	undosource.Finder
 	c *Call
 
-	timeout  time.Duration // for each transaction
-	series   uint64        // see kv.Command.Series
-	reserved int           // bytes of memory for the current transaction
+	series   uint64 // see kv.Command.Series
+	reserved int    // bytes of memory for the current transaction
 	done     api.Imported
 }
 
@@ -79,7 +78,7 @@ func (c *Call) newUndo() (*undoCall, error) {
 		}
 	}
 
-	u := &undoCall{c: c, timeout: c.req.Deadline.Sub(c.start), series: cmp.Or(uint64(c.opt.series), rand.Uint64())}
+	u := &undoCall{c: c, series: cmp.Or(uint64(c.opt.series), rand.Uint64())}
 	u.Finder = undosource.Finder{
 		Request:        &c.req,
 		Store:          c.api.backend,
@@ -208,9 +207,7 @@ func (u *undoCall) execute(command kv.Command) (kv.Result, error) {
 	c := u.c
 	start := time.Now()
 	for {
-		if !c.opt.has(optTimeout) {
-			c.req.Deadline = time.Now().Add(u.timeout)
-		}
+		c.renewDeadline()
 		res, err := c.execute(command)
 		mayPass := errors.Is(err, errs.HeapLow) || errors.Is(err, errs.MemberFull)
 		if !mayPass || time.Since(start) >= maxHeapWait {
