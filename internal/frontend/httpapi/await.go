@@ -91,13 +91,6 @@ func (im *importer) proposeWhileClosed(command kv.Command) (kv.Result, error) {
 	return res, err
 }
 
-// beginRestore supersedes all earlier restores. It is called only once the body has proved to be a backup, so that a
-// wrong file does not end a restore that is running.
-func (im *importer) beginRestore() error {
-	_, err := im.propose(kv.Command{Op: kv.OpBeginRestore})
-	return err
-}
-
 // finishRestore creates the tokens and opens the cluster. The cluster stays closed if applications would lack their
 // tokens, or if everyone could read protected keys.
 func (im *importer) finishRestore() error {
@@ -124,9 +117,6 @@ func (im *importer) finishRestore() error {
 	command.Wall = time.Now().UnixMilli()
 	if _, err := im.propose(command); err != nil {
 		return im.stopped(im.lines.LineNumber(), err)
-	}
-	if len(im.saved) > 0 || len(im.tokens.Omitted) > 0 {
-		im.done.Tokens = &im.tokens
 	}
 	return nil
 }

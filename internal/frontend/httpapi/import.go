@@ -50,7 +50,7 @@ type importer struct {
 
 	saved      []kv.SavedToken    // the tokens to restore
 	savedBytes int                // of all tokens in the backup
-	tokens     api.RestoredTokens // becomes part of done once restoreTokens has an outcome
+	tokens     api.RestoredTokens // becomes part of done once the import has succeeded
 
 	revocations []revocation // see revocations.go
 }
@@ -94,6 +94,9 @@ func (c *Call) importKeys() error {
 	if err := run(); err != nil {
 		return err
 	}
+	if len(im.saved) > 0 || len(im.tokens.Omitted) > 0 {
+		im.done.Tokens = &im.tokens
+	}
 	c.setRevision(im.done.Revision)
 	return c.writeJSON(http.StatusOK, im.done)
 }
@@ -123,9 +126,6 @@ func (im *importer) inSlot(run func() error) error {
 		im.dropUncheckedPasswords()
 		if im.c.opensCluster {
 			return im.finishRestore()
-		}
-		if len(im.saved) == 0 && len(im.tokens.Omitted) == 0 {
-			return nil
 		}
 		return im.restoreTokens()
 	})

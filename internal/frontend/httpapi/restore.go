@@ -25,7 +25,9 @@ import (
 // prepareChunk does what must precede the keys that have been read so far.
 func (im *importer) prepareChunk() error {
 	if im.floor == 0 && im.c.opensCluster {
-		if err := im.beginRestore(); err != nil {
+		// This command supersedes all earlier restores. It is proposed only once the body has proved to be a backup, so
+		// that a wrong file does not end a restore that is running.
+		if _, err := im.propose(kv.Command{Op: kv.OpBeginRestore}); err != nil {
 			return err
 		}
 	}
@@ -137,16 +139,6 @@ func (im *importer) decodeWithinBudget(e *backupfile.Line) (kv.SavedToken, error
 	return t, im.c.resizeBody(-most)
 }
 
-// tokenCommand returns the command that creates the tokens. By default, the command succeeds only in a store that has
-// never had a token.
-func (im *importer) tokenCommand() kv.Command {
-	command := kv.Command{Op: kv.OpRestoreTokens, Saved: im.saved}
-	if !im.c.opt.isOn(optTokens) {
-		command.If.Kind = kv.CheckAbsent
-	}
-	return command
-}
-
 // portAcceptsTokens reports whether the backup's tokens may be created through the port that received the request.
 func (im *importer) portAcceptsTokens() bool { return !im.c.onEtcdPort || hasOnlyUsers(im.saved) }
 
@@ -160,15 +152,17 @@ const (
 func (im *importer) restoreTokens() error {
 	done := &im.tokens
 	if len(im.saved) == 0 {
-		im.done.Tokens = done
 		return nil
 	}
 	if !im.portAcceptsTokens() {
 		done.Skipped = needClientPort
-		im.done.Tokens = done
 		return nil
 	}
-	res, err := im.propose(im.tokenCommand())
+	command := kv.Command{Op: kv.OpRestoreTokens, Saved: im.saved}
+	if !im.c.opt.isOn(optTokens) { // by default, the command succeeds only in a store that has never had a token
+		command.If.Kind = kv.CheckAbsent
+	}
+	res, err := im.propose(command)
 	switch {
 	case res.Refused == kv.RefusedCondition:
 		done.Skipped = "the cluster has had tokens of its own, so these may have been revoked"
@@ -181,7 +175,6 @@ func (im *importer) restoreTokens() error {
 	case err != nil:
 		return im.stopped(im.lines.LineNumber(), err)
 	}
-	im.done.Tokens = done
 	return nil
 }
 
