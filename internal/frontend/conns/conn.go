@@ -55,15 +55,11 @@ type connID struct {
 }
 
 func connContext(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, connKey{}, identifyConn(c))
-}
-
-func identifyConn(c net.Conn) connID {
 	id := connID{conn: findLayer[*Conn](c)}
 	if secure := findLayer[*tls.Conn](c); secure != nil {
 		id.tls = new(secure.ConnectionState())
 	}
-	return id
+	return context.WithValue(ctx, connKey{}, id)
 }
 
 // findLayer returns the connection of type T that c is or wraps, or the zero value if there is none.

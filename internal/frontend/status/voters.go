@@ -72,7 +72,10 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 			r.shareDataLimit(known)
 			r.shareShortage(known)
 			linksTask.Report(r.o.Log, r.checkLinks(known))
-			pause = r.pauseAfter(known)
+			pause = 1
+			if r.mayPause(known) {
+				pause = routineSeconds
+			}
 		}
 
 		var alerts <-chan struct{} // nil while this member polls every second anyway
@@ -89,14 +92,6 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// pauseAfter returns the number of seconds until the next poll.
-func (r *Reporter) pauseAfter(known map[uint64]report) int {
-	if r.mayPause(known) {
-		return routineSeconds
-	}
-	return 1
 }
 
 // mayPause reports whether all voters have enough space, and this member is one of them. No one polls a learner, so a
