@@ -49,22 +49,16 @@ func firstKeys(req any) record.Span {
 			return spanOf(r.Compare[0].Key, r.Compare[0].RangeEnd)
 		}
 		if ops := slices.Concat(r.Success, r.Failure); len(ops) > 0 {
-			return firstKeys(requestOf(ops[0]))
+			return firstKeys(ops[0].Request)
 		}
+	case *pb.RequestOp_RequestPut:
+		return firstKeys(r.RequestPut)
+	case *pb.RequestOp_RequestRange:
+		return firstKeys(r.RequestRange)
+	case *pb.RequestOp_RequestDeleteRange:
+		return firstKeys(r.RequestDeleteRange)
+	case *pb.RequestOp_RequestTxn:
+		return firstKeys(r.RequestTxn)
 	}
 	return record.Span{}
-}
-
-func requestOf(op *pb.RequestOp) any {
-	switch o := op.Request.(type) {
-	case *pb.RequestOp_RequestPut:
-		return o.RequestPut
-	case *pb.RequestOp_RequestRange:
-		return o.RequestRange
-	case *pb.RequestOp_RequestDeleteRange:
-		return o.RequestDeleteRange
-	case *pb.RequestOp_RequestTxn:
-		return o.RequestTxn
-	}
-	return nil
 }
