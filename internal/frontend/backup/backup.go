@@ -79,10 +79,10 @@ type Schedule struct {
 		secrets []secret.Secret
 	}
 	damaged map[string]bool
-	// superseded contains the names of files that sort after the latest backup, although they existed before it. They
-	// cannot make another backup due. Otherwise, one planted file with the highest number would cause a backup every
-	// minute.
-	superseded []string
+	// superseded is true for the names of files that sort after the latest backup, although they existed before it.
+	// They cannot make another backup due. Otherwise, one planted file with the highest number would cause a backup
+	// every minute.
+	superseded map[string]bool
 
 	// Run also owns these.
 	writes backoff // after a backup that wrote data and then failed
@@ -203,7 +203,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	}
 
 	s.listed = filter(inDir, s.isOfCluster)
-	own := filter(inDir, func(f file) bool { return s.isOwn(f) && f.isRegular() && !slices.Contains(s.superseded, f.Name) })
+	own := filter(inDir, func(f file) bool { return s.isOwn(f) && f.isRegular() && !s.superseded[f.Name] })
 	var newest *file
 	var unusable, wrongClock bool
 	s.damaged = map[string]bool{}
@@ -408,7 +408,10 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		}
 	}
 	s.last.Store(&f.Time)
-	s.superseded = namesAfter(f, inDir)
+	s.superseded = map[string]bool{}
+	for _, earlier := range inDir {
+		s.superseded[earlier.Name] = earlier.Name > f.Name
+	}
 	s.Log.Info("backup written",
 		zap.String("file", f.Name),
 		zap.Int64("keys", f.Keys),
@@ -417,16 +420,6 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 
 	s.prune(ctx, inDir, f)
 	return nil
-}
-
-// namesAfter returns the names of the files that sort after latest.
-func namesAfter(latest file, files []file) (names []string) {
-	for _, f := range files {
-		if f.Name > latest.Name {
-			names = append(names, f.Name)
-		}
-	}
-	return names
 }
 
 // nextNumber returns the number for a new backup in a directory with these files.
@@ -457,15 +450,14 @@ func (s *Schedule) write(ctx context.Context, f file, secrets []secret.Secret) (
 	name := func(end api.Trailer, sum []byte) string {
 		f.Revision = end.Revision
 		f.Keys = end.Items
+		f.Bytes, _ = temp.Seek(0, io.SeekCurrent) // cannot fail, because the file is still open
 		if len(secrets) > 0 {
 			f.signature = sign(secrets[0], f.baseName(), sum)
 		}
 		f.Name = join(s.Dir, f.baseName())
 		return f.Name
 	}
-	counted := &countingWriter{out: out}
-	_, err = saveAs(ctx, temp, counted, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
-	f.Bytes = counted.bytes
+	_, err = saveAs(ctx, temp, out, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
 	if err == nil || errors.Is(err, ErrEmpty) {
 		return f, err
 	}
@@ -473,16 +465,4 @@ func (s *Schedule) write(ctx context.Context, f file, secrets []secret.Secret) (
 		s.writes.fail(s.Every)
 	}
 	return f, errors.Join(err, remove(ctx, f.Name)) // it was not checked, or its name could not be synced
-}
-
-// countingWriter counts the bytes that out has accepted.
-type countingWriter struct {
-	out   io.Writer
-	bytes int64
-}
-
-func (w *countingWriter) Write(p []byte) (int, error) {
-	n, err := w.out.Write(p)
-	w.bytes += int64(n)
-	return n, err
 }
