@@ -89,7 +89,7 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 		visit := func(next Revision, author string) (more bool) {
 			r = next
 			r.Author, r.Series = splitAuthor(author)
-			return r.Number > h.compacted && yield(&r) // the first block may still have dropped revisions
+			return r.Number > h.retention.Compacted && yield(&r) // the first block may still have dropped revisions
 		}
 
 		recent := eventList(h.events)

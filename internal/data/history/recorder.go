@@ -16,14 +16,7 @@ type Recorder struct {
 
 // NewRecorder returns a recorder without events.
 func NewRecorder(from Retention) Recorder {
-	return Recorder{contents: contents{
-		index:            new(keyIndex[*event]),
-		compacted:        from.Compacted,
-		oldest:           from.Oldest,
-		limits:           from.Limits,
-		shortened:        from.Shortened,
-		shortenedForDisk: from.ShortenedForDisk,
-	}}
+	return Recorder{contents: contents{index: new(keyIndex[*event]), retention: from}}
 }
 
 // History returns a read-only view of the finished revisions in constant time. revision is the store's current
@@ -74,7 +67,7 @@ func (r *Recorder) Finish(revision int64, author string) bool {
 
 		r.append(e)
 		size += e.size()
-		if p.following > 0 && size > r.limits.Recent {
+		if p.following > 0 && size > r.retention.Limits.Recent {
 			r.archiveExcess(p.data)
 			last.bases = slices.Grow(last.bases, len(p.changes)+p.following)
 			last.skipKeys = true
@@ -132,7 +125,7 @@ type Digest struct{ Recent, Archive, Limits, Times uint64 }
 
 // Digest returns the hashes that the parts had when they were added, in constant time.
 func (r *Recorder) Digest() Digest {
-	return Digest{Recent: r.sum, Archive: r.archive.hash(), Limits: r.limits.hash(), Times: r.timeline.sum}
+	return Digest{Recent: r.sum, Archive: r.archive.hash(), Limits: r.retention.Limits.hash(), Times: r.timeline.sum}
 }
 
 // Check verifies the values that snapshots omit. It compares r with the result of encoding and decoding it.

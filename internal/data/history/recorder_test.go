@@ -17,12 +17,12 @@ func TestHistoryTrimsBySize(t *testing.T) {
 	if s.size != 72+178 {
 		t.Errorf("%d bytes", s.size)
 	}
-	s.limits.Recent = 250
+	s.retention.Limits.Recent = 250
 	s.Archive(s.data)
 	if n := len(s.events); n != 2 {
 		t.Errorf("%d events at the limit", n)
 	}
-	s.limits.Recent = 249
+	s.retention.Limits.Recent = 249
 	s.Archive(s.data)
 	if n := len(s.events); n != 1 {
 		t.Errorf("%d events above the limit", n)
@@ -141,8 +141,8 @@ func TestDigestCoversAllParts(t *testing.T) {
 	for name, change := range map[string]func(*store){
 		"history":           func(s *store) { s.remove(s.events[0].revision) },
 		"times":             func(s *store) { s.SetTime(s.revision, 1) },
-		"total limit":       func(s *store) { s.limits.Total++ },
-		"recent limit":      func(s *store) { s.limits.Recent++ },
+		"total limit":       func(s *store) { s.retention.Limits.Total++ },
+		"recent limit":      func(s *store) { s.retention.Limits.Recent++ },
 		"peak of a block":   func(s *store) { s.archive.last.peakData++ },
 		"base record":       func(s *store) { s.archive.block(0).sum++ },
 		"totals of a block": func(s *store) { s.archive.last.baseBytes++ },

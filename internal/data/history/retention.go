@@ -84,7 +84,9 @@ func (l *Limits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block
 func (l *Limits) room(data int64) int64 { return max(l.Total-data, l.Min) }
 
 // Shortened reports whether the most recent drop was caused by Limits.Total, and whether ForDisk was set then.
-func (h History) Shortened() (shortened, forDisk bool) { return h.shortened, h.shortenedForDisk }
+func (h History) Shortened() (shortened, forDisk bool) {
+	return h.retention.Shortened, h.retention.ShortenedForDisk
+}
 
 // PeakData returns the approximate peak data size during the period that the history covers.
 func (h History) PeakData() int64 {
@@ -96,38 +98,30 @@ func (h History) PeakData() int64 {
 }
 
 // Limits returns the current limits.
-func (h History) Limits() Limits { return h.limits }
+func (h History) Limits() Limits { return h.retention.Limits }
 
 // Retention says how far back a history reaches, and why.
 type Retention struct {
 	Compacted int64 // the latest revision that was dropped
-	Oldest    int64 // the highest revision that was passed to Compact
+	Oldest    int64 // the highest revision that was passed to Compact, for etcd's API; see History.Oldest
 	Limits    Limits
 
 	Shortened, ShortenedForDisk bool // see History.Shortened
 }
 
 // Retention returns the current retention.
-func (r *Recorder) Retention() Retention {
-	return Retention{
-		Compacted:        r.compacted,
-		Oldest:           r.oldest,
-		Limits:           r.limits,
-		Shortened:        r.shortened,
-		ShortenedForDisk: r.shortenedForDisk,
-	}
-}
+func (r *Recorder) Retention() Retention { return r.retention }
 
 // SetLimits sets the limits for later calls to Archive and Overflow.
-func (r *Recorder) SetLimits(l Limits) { r.limits = l }
+func (r *Recorder) SetLimits(l Limits) { r.retention.Limits = l }
 
 // Archive compresses the oldest revisions until the rest fit within Limits.Recent. data is the size of the data before
 // the latest changes.
 func (r *Recorder) Archive(data int64) {
-	if r.size > r.limits.Recent {
+	if r.size > r.retention.Limits.Recent {
 		r.archiveExcess(data)
 	}
-	if r.trimmedSize > r.limits.Recent/4 {
+	if r.trimmedSize > r.retention.Limits.Recent/4 {
 		r.releaseTrimmed()
 	}
 }
@@ -135,8 +129,8 @@ func (r *Recorder) Archive(data int64) {
 // archiveExcess moves the oldest revisions to the archive until the list of events meets its limit.
 func (r *Recorder) archiveExcess(data int64) {
 	a := &r.archive
-	maxBlock := r.limits.maxBlock(data)
-	for r.size > r.limits.Recent {
+	maxBlock := r.retention.Limits.maxBlock(data)
+	for r.size > r.retention.Limits.Recent {
 		revision := r.events[0].revision
 		for i := 0; i < len(r.events) && r.events[i].revision == revision; i++ {
 			a.add(&r.events[i], maxBlock)
@@ -152,7 +146,7 @@ func (r *Recorder) archiveExcess(data int64) {
 // Overflow reports whether data and history together exceed Limits.Total and the archive has a block to drop. If so, to
 // is the last revision of the oldest block. Pass it to Shorten, and then call Overflow again.
 func (r *Recorder) Overflow(data int64) (to int64, overflows bool) {
-	if r.archive.len() == 0 || r.bytes() <= r.limits.room(data) {
+	if r.archive.len() == 0 || r.bytes() <= r.retention.Limits.room(data) {
 		return 0, false
 	}
 	return r.archive.block(0).last, true
@@ -161,18 +155,18 @@ func (r *Recorder) Overflow(data int64) (to int64, overflows bool) {
 // Drop drops all revisions up to the given one. Their events may remain in memory and in snapshots, where nothing reads
 // them, until their whole block is dropped.
 func (r *Recorder) Drop(to int64) {
-	r.compacted = max(r.compacted, to)
-	r.shortened = false
+	r.retention.Compacted = max(r.retention.Compacted, to)
+	r.retention.Shortened = false
 	r.archive.drop(to)
 	r.remove(to)
-	r.timeline.trim(r.compacted)
+	r.timeline.trim(r.retention.Compacted)
 }
 
 // Shorten is like Drop, but records that a lack of space was the reason; see History.Shortened.
 func (r *Recorder) Shorten(to int64) {
 	r.Drop(to)
-	r.shortened = true
-	r.shortenedForDisk = r.limits.ForDisk
+	r.retention.Shortened = true
+	r.retention.ShortenedForDisk = r.retention.Limits.ForDisk
 }
 
 // Erase drops all revisions, and leaves none of their events in memory. revision is the store's current revision.
@@ -182,7 +176,7 @@ func (r *Recorder) Erase(revision int64) {
 }
 
 // Compact hides the revisions before the given one from etcd's API, but keeps their events; see History.Oldest.
-func (r *Recorder) Compact(revision int64) { r.oldest = max(r.oldest, revision) }
+func (r *Recorder) Compact(revision int64) { r.retention.Oldest = max(r.retention.Oldest, revision) }
 
 // remove removes all revisions up to the given one from events.
 func (r *Recorder) remove(to int64) {

@@ -50,7 +50,7 @@ func (r *Recorder) SetTime(revision, second int64) {
 	t := &r.timeline
 	if second > 0 && t.needsMark(second) {
 		t.add(mark{revision: revision, second: second})
-		t.trim(r.compacted)
+		t.trim(r.retention.Compacted)
 	}
 }
 
