@@ -3,7 +3,6 @@ package kv
 import (
 	"errors"
 	"io"
-	"slices"
 
 	"pontoon/internal/data/history"
 )
@@ -27,7 +26,8 @@ const maxFormat12TTL = leapYear
 // ForFormat12 returns c in a form that builds with format 12 can decode. Like those builds, it shortens a new lease,
 // whose result shows the TTL, and rejects other commands with a longer TTL.
 func (c *Command) ForFormat12() (*Command, error) {
-	if c.TTL <= maxFormat12TTL && !c.Txn.exceedsFormat12() {
+	hasLongTTL := func(o TxnOp) bool { return o.TTL > maxFormat12TTL }
+	if c.TTL <= maxFormat12TTL && !c.Txn.has(hasLongTTL) {
 		return c, nil
 	}
 	if c.Op != OpGrant {
@@ -36,9 +36,4 @@ func (c *Command) ForFormat12() (*Command, error) {
 	shortened := *c
 	shortened.TTL = maxFormat12TTL
 	return &shortened, nil
-}
-
-func (t *Txn) exceedsFormat12() bool {
-	exceeds := func(o TxnOp) bool { return o.TTL > maxFormat12TTL || o.Txn.exceedsFormat12() }
-	return t != nil && (slices.ContainsFunc(t.Then, exceeds) || slices.ContainsFunc(t.Else, exceeds))
 }

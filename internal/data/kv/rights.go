@@ -309,14 +309,9 @@ func (c *Command) UsesLease() bool {
 	case OpKeepAlive, OpRevoke:
 		return true
 	case OpTxn:
-		return c.Txn.usesLease()
+		return c.Txn.has(func(o TxnOp) bool { return o.Lease != 0 })
 	}
 	return c.Op == OpPut && c.Lease != 0
-}
-
-func (t *Txn) usesLease() bool {
-	uses := func(o TxnOp) bool { return o.Lease != 0 || (o.Op == OpTxn && o.Txn.usesLease()) }
-	return slices.ContainsFunc(t.Then, uses) || slices.ContainsFunc(t.Else, uses)
 }
 
 // mayUseLease reports whether the client may attach keys to a lease, renew it or revoke it. Because a lease

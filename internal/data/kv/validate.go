@@ -262,7 +262,7 @@ func (t *Txn) validate() error {
 		}
 	}
 
-	isGetOrTxn := func(o Op) bool { return o == OpGet || o == OpTxn }
+	isGetOrTxn := func(o TxnOp) bool { return o.Op == OpGet || o.Op == OpTxn }
 	if t.SeparateRevisions && (len(t.Else) > 0 || t.has(isGetOrTxn)) {
 		return errors.New("separate revisions cannot be combined with gets, nested transactions or else")
 	}
