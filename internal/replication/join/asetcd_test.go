@@ -46,7 +46,7 @@ func TestMovedPeersAreFoundByName(t *testing.T) {
 	want := slices.Clone(cfg.Cluster)
 	want[2].ID = 3
 
-	s := &Starter{Cfg: &cfg, Reopen: func() error { return nil }}
+	s := &Starter{Cfg: &cfg, RejectWebPages: unprotected, Reopen: func() error { return nil }}
 	members := []membership.Member{{ID: 2, Name: "a"}, {ID: 3, Name: "c"}, {ID: 4, Name: "d"}, {ID: cfg.ID, Name: "b"}}
 	must(t, s.findMovedByName(&membership.Table{Members: members}))
 	if !slices.Equal(cfg.Cluster, want) {
