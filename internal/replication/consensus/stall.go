@@ -3,9 +3,9 @@ package consensus
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"go.etcd.io/raft/v3"
 	progress "go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
@@ -70,11 +70,7 @@ func nameMembers(ids []uint64) string {
 	for _, id := range ids {
 		names = append(names, fmt.Sprint(id))
 	}
-	last := len(names) - 1
-	if last == 0 {
-		return "member " + names[0]
-	}
-	return "members " + strings.Join(names[:last], ", ") + " and " + names[last]
+	return english.PluralWord(len(ids), "member", "members") + " " + english.WordSeries(names, "and")
 }
 
 // stallDetector runs on every member, and is active on the leader.
