@@ -66,3 +66,12 @@ func MergeSpans(spans []Span) []Span {
 	}
 	return merged
 }
+
+// CommonPrefix returns the longest prefix that two keys share.
+func CommonPrefix(a, b string) string {
+	n := 0
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return a[:n]
+}

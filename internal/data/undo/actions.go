@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/history"
+	"pontoon/internal/data/record"
 )
 
 // Many clients change one key at a time: Kubernetes when it deletes a namespace, an import, or a loop in a shell
@@ -207,7 +208,7 @@ func (w *row) note(key string) {
 	case w.key:
 		w.nearest = sameKey
 	default:
-		w.nearest = max(w.nearest, len(commonPrefix(key, w.key)))
+		w.nearest = max(w.nearest, len(record.CommonPrefix(key, w.key)))
 	}
 }
 

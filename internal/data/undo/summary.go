@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/history"
+	"pontoon/internal/data/record"
 )
 
 // keySet contains hashes of keys. With uint64 instead of an array, padding would make it 70% larger.
@@ -88,7 +89,7 @@ func (s scope) including(r *revision) scope {
 	if s.isKey && r.count == 1 && r.first.Key == s.prefix && len(s.prefix) <= maxShownBytes {
 		return s
 	}
-	prefix := commonPrefix(s.prefix, prefixOf(r))
+	prefix := record.CommonPrefix(s.prefix, prefixOf(r))
 	prefix = prefix[:min(len(prefix), maxShownBytes)]
 	if folder := folderOf(prefix); folder != "" {
 		prefix = folder // a folder is easier to recognize than a part of a name
@@ -97,18 +98,10 @@ func (s scope) including(r *revision) scope {
 }
 
 // CommonFolder returns the longest prefix of both keys that ends with a slash, or the empty string.
-func CommonFolder(a, b string) string { return folderOf(commonPrefix(a, b)) }
+func CommonFolder(a, b string) string { return folderOf(record.CommonPrefix(a, b)) }
 
 // folderOf returns a key up to and including its last slash.
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
 // prefixOf returns the common prefix of the keys of a revision, which are sorted.
-func prefixOf(r *revision) string { return commonPrefix(r.first.Key, r.last.Key) }
-
-func commonPrefix(a, b string) string {
-	n := 0
-	for n < len(a) && n < len(b) && a[n] == b[n] {
-		n++
-	}
-	return a[:n]
-}
+func prefixOf(r *revision) string { return record.CommonPrefix(r.first.Key, r.last.Key) }

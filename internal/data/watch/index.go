@@ -41,15 +41,10 @@ type term struct {
 
 // stem returns a prefix shared by all keys of a prefix or a span. For a span, it is the common prefix of both bounds.
 func (t *term) stem() string {
-	start, end := t.keys.Start, t.keys.End
 	if t.kind == termPrefix {
-		return start
+		return t.keys.Start
 	}
-	n := 0
-	for n < min(len(start), len(end)) && start[n] == end[n] {
-		n++
-	}
-	return start[:n]
+	return record.CommonPrefix(t.keys.Start, t.keys.End)
 }
 
 type termKind uint8
