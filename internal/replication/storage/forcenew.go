@@ -226,10 +226,7 @@ func (s *Store) moveReplacedOut(name string) error {
 	if pending, err := exists(filepath.Join(s.forcedDir(), name)); err != nil || !pending {
 		return err
 	}
-	if moved, err := exists(filepath.Join(s.replacedDir(), name)); err != nil || moved {
-		return err
-	}
-	return move(name, s.Dir, s.replacedDir())
+	return moveOnce(name, s.Dir, s.replacedDir())
 }
 
 // moveForcedIn moves the new directory with this name into place.

@@ -95,14 +95,8 @@ func (s *Store) moveOldFiles() error {
 	}
 
 	for _, name := range []string{"synced", "starts", "wal", "snap"} {
-		moved, err := exists(filepath.Join(tmp, name))
-		if err != nil {
-			return err
-		}
-		if moved {
-			continue // all that can remain is an empty "snap" that Open created
-		}
-		if err := move(name, s.Dir, tmp); err != nil {
+		// After an earlier attempt has moved a name, all that can remain is an empty "snap" that Open created.
+		if err := moveOnce(name, s.Dir, tmp); err != nil {
 			return err
 		}
 	}
