@@ -55,7 +55,7 @@ func (l *Log) selects(c *history.KeyChange) bool {
 // changes. With NoPuts, each key is as it was before its last delete instead. The summary is nil if there are no changes.
 func (l *Log) Before(within Range) (*api.Action, Source, error) {
 	var all summary
-	old := oldVersions{keepLatest: l.NoPuts}
+	old := oldVersions{keepLatest: l.NoPuts, index: map[string]int{}}
 	err := l.backward(within, func(r *revision) bool {
 		r.keep(l.selects)
 		if r.count > 0 {
@@ -113,9 +113,6 @@ type oldVersions struct {
 // goBack records the versions before the changes of a revision. No key is looked up after the range's first revision,
 // so its keys are not indexed, which saves most of the memory for a single huge delete.
 func (o *oldVersions) goBack(r *revision, isFirst bool) {
-	if o.index == nil {
-		o.index = map[string]int{}
-	}
 	for c := range r.changes {
 		v := listed{record: orMissing(c.Before(), c.Key)}
 		if !c.Deleted {
