@@ -211,9 +211,11 @@ func (h History) Excess(allowance int64) int64 {
 	// Go back in time, and find the oldest start for which the limit holds. The search cannot stop at the first start
 	// that exceeds it, because the data may have been much larger before that.
 	start := h.revision + 1
+	first := start // the revision of the oldest event seen so far
 	size := int64(0)
 	peak := h.data
 	for p := range h.periods() {
+		first = p.first
 		peak = max(peak, p.peakData)
 		size += p.bytes
 		if size <= limit(peak) {
@@ -221,7 +223,7 @@ func (h History) Excess(allowance int64) int64 {
 		}
 	}
 
-	if start <= h.first() {
+	if start <= first {
 		return 0
 	}
 	return start - 1
@@ -257,15 +259,4 @@ func (h *History) periods() iter.Seq[period] {
 			}
 		}
 	}
-}
-
-// first returns the revision of the oldest event in memory, or the next revision if there is none.
-func (h *History) first() int64 {
-	switch {
-	case h.archive.len() > 0:
-		return h.archive.block(0).first
-	case len(h.events) > 0:
-		return h.events[0].revision
-	}
-	return h.revision + 1
 }
