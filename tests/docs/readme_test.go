@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"pontoon/pontoontest"
@@ -71,10 +72,10 @@ var readmeAddress = regexp.MustCompile(`(127\.0\.0\.1:|--port )(\d+)`)
 // goremanPort is the default port on which goreman accepts commands.
 const goremanPort = "8555"
 
-// newReadmeRun returns a run in a directory that contains the Procfile and copies of the given repository files.
-func newReadmeRun(t *testing.T, files ...string) *readmeRun {
+// newReadmeRun returns a run in an empty directory, into which it copies the Procfile and the given repository files.
+func newReadmeRun(t *testing.T, dir string, files ...string) *readmeRun {
 	harness.Need(t, "curl")
-	r := &readmeRun{t: t, dir: t.TempDir(), ports: map[string]string{goremanPort: harness.FreePort(t)}}
+	r := &readmeRun{t: t, dir: dir, ports: map[string]string{goremanPort: harness.FreePort(t)}}
 	for _, file := range files {
 		r.writeExecutable(file, harness.ReadFile(t, "../../"+file))
 	}
@@ -172,7 +173,7 @@ var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 // This test uses the prebuilt binary. TestRaftexampleHabits covers the build in tools/start.sh.
 func TestReadmeCommands(t *testing.T) {
 	t.Parallel()
-	r := newReadmeRun(t, "go.mod", "go.sum")
+	r := newReadmeRun(t, t.TempDir(), "go.mod", "go.sum")
 	harness.Must(t, os.Mkdir(filepath.Join(r.dir, "tools"), 0o700))
 	for _, name := range []string{"tools/start.sh", "pontoon"} {
 		harness.Must(t, os.Symlink(pontoontest.Binary(t), filepath.Join(r.dir, name)))
@@ -203,10 +204,29 @@ func TestReadmeCommands(t *testing.T) {
 // alarming matches a log line that a new user would take for a problem.
 var alarming = regexp.MustCompile(`(?i).*(error|warn|fail|refused|could not|cannot).*`)
 
+// stableDir returns an empty directory that has the same path in each run, because Go compiles a package again if its
+// path changes. It waits while another run uses the directory.
+func stableDir(t *testing.T) string {
+	cache, err := os.UserCacheDir()
+	harness.Must(t, err)
+	parent := filepath.Join(cache, "pontoon-tests")
+	harness.Must(t, os.MkdirAll(parent, 0o700))
+	lock, err := os.Open(parent)
+	harness.Must(t, err)
+	t.Cleanup(func() { harness.Must(t, lock.Close()) })
+	harness.Must(t, syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
+
+	dir := filepath.Join(parent, "copy")
+	harness.Must(t, os.RemoveAll(dir)) // left by a run that was killed
+	harness.Must(t, os.Mkdir(dir, 0o700))
+	t.Cleanup(func() { harness.Must(t, os.RemoveAll(dir)) })
+	return dir
+}
+
 // The steps familiar to raftexample users work in a fresh copy of the repository. This test is not parallel, because
 // it compiles the server.
 func TestRaftexampleHabits(t *testing.T) {
-	r := newReadmeRun(t, strings.Fields(harness.RunTool(t, "git", "-C", "../..", "ls-files"))...)
+	r := newReadmeRun(t, stableDir(t), strings.Fields(harness.RunTool(t, "git", "-C", "../..", "ls-files"))...)
 	r.shell("go build -o pontoon .")
 	r.line("./pontoon --id 1 --cluster http://127.0.0.1:12379 --port 12380")
 	r.client("12380").Put("my-key", "alone")
