@@ -178,21 +178,30 @@ func (w world) ballot(i int) Ballot {
 	}
 }
 
+// A view is what a member knows in one round: its own log and vote, and those of the members that have responded.
+type view struct {
+	member int
+	logs   [maxMembers]etcdLog
+	votes  [maxMembers]uint64
+}
+
+func (v view) with(i int, log etcdLog, vote uint64) view {
+	v.logs[i], v.votes[i] = log, vote
+	return v
+}
+
 // views returns everything that member i can receive in one round. Each other swapped member may not respond, or may
 // have responded before it voted.
-func (s scenario) views(w world, i int) [][]Ballot {
-	views := [][]Ballot{nil}
+func (s scenario) views(w world, i int) []view {
+	views := []view{view{member: i}.with(i, w.logs[i], w.votes[i])}
 	for other := range s.members {
 		if other == i || !w.swapped.has(other) {
 			continue
 		}
-		current := w.ballot(other)
-		earlier := current
-		earlier.Vote = 0
-		for _, view := range views {
-			views = append(views, append(slices.Clone(view), current))
-			if current.Vote != 0 {
-				views = append(views, append(slices.Clone(view), earlier))
+		for _, v := range views {
+			views = append(views, v.with(other, w.logs[other], w.votes[other]))
+			if w.votes[other] != 0 {
+				views = append(views, v.with(other, w.logs[other], 0))
 			}
 		}
 	}
@@ -206,11 +215,18 @@ type outcome struct {
 	supporters set // empty unless the member wins
 }
 
-// decide returns the outcome of a round in which member i has received these ballots.
-func (w world) decide(i int, received []Ballot) outcome {
-	own := w.ballot(i)
+// decide returns the outcome of a round.
+func (v view) decide() outcome {
+	known := world{logs: v.logs, votes: v.votes}
+	var received []Ballot
+	for i, log := range v.logs {
+		if i != v.member && log != "" {
+			received = append(received, known.ballot(i))
+		}
+	}
+	own := known.ballot(v.member)
 	own.Vote = own.Choose(received)
-	o := outcome{member: i, vote: own.Vote}
+	o := outcome{member: v.member, vote: own.Vote}
 	if own.Wins(received) {
 		for _, supporter := range own.Supporters(received) {
 			o.supporters |= 1 << (supporter.Member - 1)
@@ -219,14 +235,20 @@ func (w world) decide(i int, received []Ballot) outcome {
 	return o
 }
 
-// outcomes returns the possible results of the next round of any swapped member.
-func (s scenario) outcomes(w world) (all []outcome) {
+// outcomes returns the possible results of the next round of any swapped member. Many worlds have the same views, so
+// decisions caches their outcomes.
+func (s scenario) outcomes(w world, decisions map[view]outcome) (all []outcome) {
 	for i := range s.members {
 		if !w.swapped.has(i) {
 			continue
 		}
-		for _, view := range s.views(w, i) {
-			if o := w.decide(i, view); !slices.Contains(all, o) {
+		for _, v := range s.views(w, i) {
+			o, ok := decisions[v]
+			if !ok {
+				o = v.decide()
+				decisions[v] = o
+			}
+			if !slices.Contains(all, o) {
 				all = append(all, o)
 			}
 		}
@@ -295,6 +317,7 @@ func (s scenario) search(t *testing.T) (states, decided int) {
 		}
 	}
 	known := map[world][]outcome{}
+	decisions := map[view]outcome{}
 	for len(queue) > 0 {
 		w := queue[len(queue)-1]
 		queue = queue[:len(queue)-1]
@@ -302,10 +325,11 @@ func (s scenario) search(t *testing.T) (states, decided int) {
 		s.etcdSteps(w, next)
 		s.operatorSteps(w, next)
 
-		outcomes, ok := known[w.election()]
+		election := w.election()
+		outcomes, ok := known[election]
 		if !ok {
-			outcomes = s.outcomes(w)
-			known[w.election()] = outcomes
+			outcomes = s.outcomes(w, decisions)
+			known[election] = outcomes
 		}
 		stuck := true
 		for _, o := range outcomes {
@@ -315,8 +339,10 @@ func (s scenario) search(t *testing.T) (states, decided int) {
 				after.winners |= 1 << o.member
 				after.supporters[o.member] = o.supporters
 			}
-			stuck = stuck && after == w
-			next(after)
+			if after != w {
+				stuck = false
+				next(after)
+			}
 		}
 
 		if err := s.check(w, stuck); err != nil {
