@@ -57,7 +57,8 @@ func startChromium() (context.Context, error) {
 			// Users' browsers have this cache, but most test drivers turn it off.
 			chromedp.Flag("disable-back-forward-cache", false),
 			// Each window would render parts of the browser's own interface, which takes more CPU time than the console.
-			chromedp.Flag("disable-features", "Translate,InitialWebUI,PreloadTopChromeWebUI,"+
+			// Each test would also start a spare renderer.
+			chromedp.Flag("disable-features", "SpareRendererForSitePerProcess,Translate,InitialWebUI,PreloadTopChromeWebUI,"+
 				"WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,WebUIReloadButton"),
 			// The browser must not access the internet in the background.
 			chromedp.Flag("disable-quic", true),
