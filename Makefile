@@ -107,7 +107,7 @@ module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; docs/contributing/testing.md lists the suites
 	go run -C tests/etcd . $(SUITE)
 
-compare: ## measure etcd and Pontoon, and print the figures of docs/performance.md: about 35 minutes; RUN selects tests
+compare: ## measure etcd and Pontoon, and print the figures of docs/performance.md: about 40 minutes; RUN selects tests
 	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
 	$(if $(RUN),,$(MAKE) compare-pauses compare-features)
 
