@@ -25,7 +25,7 @@ func TestProcessSnapshotCatchUp(t *testing.T) {
 	s.Start(down)
 	restarted := s.Procs[down]
 	restarted.Get("large", large)
-	restarted.WantLog("installed a snapshot")
+	restarted.WaitForLog("installed a snapshot")
 	restarted.Kill()
 	s.Start(down)
 	s.Procs[down].Get("large", large)

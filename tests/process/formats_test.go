@@ -116,7 +116,7 @@ func (u *upgrade) allAtOnce() {
 	u.Kill(1, 2)
 	u.Binary = u.current
 	u.Start(1, 2, 3)
-	u.Procs[3].WantLog("installed a snapshot")
+	u.Procs[3].WaitForLog("installed a snapshot")
 	u.Procs[3].Want(http.StatusOK, http.MethodGet, "/v1/kv/archived/a?revision=5", "")
 }
 
