@@ -26,6 +26,9 @@ type BackupStatus struct {
 	// Shortened is true if the member keeps fewer backups than it should, for lack of disk space.
 	Shortened bool `json:"shortened,omitempty"`
 
+	// ExtraPaused says why the member is writing no extra backups, and what to do. It is empty if they are not paused.
+	ExtraPaused string `json:"extra_paused,omitempty"`
+
 	// Encrypted is true if the member encrypts its backups. The member has no private key, so undo cannot use
 	// the backups.
 	Encrypted bool `json:"encrypted,omitempty"`

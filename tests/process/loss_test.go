@@ -79,34 +79,6 @@ func TestProcessEtcdListsWaitForServices(t *testing.T) {
 	}
 }
 
-// The holder of a lock that is newer than the backup stops before another client gets the lock. A registration with the
-// same TTL does not wait for that.
-func TestProcessLocksWaitAfterRestore(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 1)
-	command := func(args ...string) *harness.Process {
-		return harness.Launch(t, s.Dir, []string{"PONTOON_ENDPOINTS=" + s.ClientURL(1)}, args...)
-	}
-	command("register", "web/1", "up", "--ttl", "15s")
-	holder := command("lock", "job", "--ttl", "1m", "--", "sleep", "600")
-	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/v1/kv/web/1", "")
-	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/v1/kv/job", "")
-
-	s.Kill(1)
-	s.DeleteData(1)
-	p := s.Spawn(1, "--await-restore")
-	p.WaitReady()
-	p.Want(http.StatusOK, http.MethodPost, "/v1/kv?restore=true", strings.Join(backupLines("config/", 1), ""))
-	standby := command("lock", "job", "--ttl", "1m", "--timeout", "1m", "--", "true")
-	if list := p.Want(http.StatusOK, http.MethodGet, "/v1/kv?prefix=web/", "").Body; !strings.Contains(list, "web/1") {
-		t.Errorf("the first list lacks the service: %s", list)
-	}
-	standby.WantExit(0)
-	if holder.Running() {
-		t.Error("the standby has acquired the lock while its holder is still working")
-	}
-}
-
 // Members that start from a bumped snapshot agree on one skip to the clock, also if they all crash at once.
 func TestProcessBumpedInitialData(t *testing.T) {
 	t.Parallel()

@@ -30,10 +30,9 @@ func TestMain(m *testing.M) { effort.Main(m) }
 // testNode is a single member without raft.
 type testNode struct {
 	*storetest.Store
-	url      string
-	server   *Server
-	propose  func()    // called by Propose, if not nil
-	restored time.Time // if it is set, the member has started at that time, and a restore has just ended
+	url     string
+	server  *Server
+	propose func() // called by Propose, if not nil
 
 	renewCalls  atomic.Int64
 	shortestTTL atomic.Int64 // of the latest renewal
@@ -193,10 +192,6 @@ func (n *testNode) startAs(t testing.TB, node Node, changes ...func(*frontend.Li
 		change(&limits)
 	}
 	who := &access.Access{Tokens: n, Log: zap.NewNop()}
-	if !n.restored.IsZero() {
-		who.Started = n.restored
-		who.LastClosed = func() *time.Time { return new(time.Now()) }
-	}
 	l, err := conns.Listen("127.0.0.1:0", "--listen-etcd", 100)
 	if err != nil {
 		t.Fatal(err)

@@ -5,11 +5,8 @@ import (
 	"net/http"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/concurrency"
-	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
@@ -74,32 +71,5 @@ func TestNoReadBeforeTheClusterIsHeard(t *testing.T) {
 	expectRanges(http.StatusOK)
 	if r := <-events; len(r.Events) == 0 {
 		t.Errorf("the watch ended with %v, want its events", r.Err())
-	}
-}
-
-// After a restore, a client of the lost cluster may hold a lock until its TTL has passed since the member's start.
-func TestLocksWaitAfterARestore(t *testing.T) {
-	for name, lock := range map[string]func(*concurrency.Session) error{
-		"mutex": func(s *concurrency.Session) error { return concurrency.NewMutex(s, "job").Lock(t.Context()) },
-		"service": func(s *concurrency.Session) error {
-			request := &lpb.LockRequest{Name: []byte("job"), Lease: int64(s.Lease())}
-			_, err := lpb.NewLockClient(s.Client().ActiveConnection()).Lock(t.Context(), request)
-			return err
-		},
-	} {
-		n := newTestNode()
-		safeAt := time.Now().Add(300 * time.Millisecond)
-		n.restored = safeAt.Add(-time.Minute)
-		n.start(t)
-		session, err := concurrency.NewSession(n.dial(t, clientv3.Config{}), concurrency.WithTTL(60))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := lock(session); err != nil {
-			t.Fatal(err)
-		}
-		if early := time.Until(safeAt); early > 0 {
-			t.Errorf("%s: the lock was acquired %v too early", name, early)
-		}
 	}
 }

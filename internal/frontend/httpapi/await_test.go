@@ -99,57 +99,29 @@ func TestListsWaitForWriters(t *testing.T) {
 	}
 }
 
-// The backup lacks these locks, so the restore has not waited for them.
-func TestLocksWaitForOldHolders(t *testing.T) {
-	const (
-		ifAbsent = "If-None-Match: *"
-		isFree   = `{"if":[{"key":"lock","exists":false}],`
-	)
+// No write waits after a restore, however much it looks like a lock. Unknown preferences are ignored.
+func TestWritesDoNotWaitAfterARestore(t *testing.T) {
+	const ifAbsent = "If-None-Match: *"
 	for _, row := range []struct {
 		call, body string
 		headers    []string
-		accepted   time.Duration // since the cluster has opened, 10 s after the member's start
 	}{
-		{"PUT /v1/kv/lock?ttl=45s", "", []string{ifAbsent}, 18 * time.Second},
-		{"PUT /v1/kv/lock?ttl=1m", "", []string{ifAbsent}, 23 * time.Second},
-		{"PUT /v1/kv/lock?lease=7", "", []string{ifAbsent}, 13 * time.Second},
-		{"PUT /v1/kv/lock?ttl=10s", "", []string{ifAbsent}, 0},
-		{"PUT /v1/kv/lock?ttl=1h", "", []string{ifAbsent}, 0},
-		{"PUT /v1/kv/setting", "", []string{ifAbsent}, 0},
-		{"PUT /v1/kv/service?ttl=45s", "", nil, 0},
-		{"PUT /v1/kv/service?ttl=45s", "", []string{ifAbsent, "Prefer: return=representation, registration"}, 0},
-		{"POST /v1/leases", `{"ttl":"45s"}`, nil, 0},
-		{"POST /v1/txn", isFree + `"then":[{"put":{"key":"lock","value":"","lease":"7"}}]}`, nil, 13 * time.Second},
-		{"POST /v1/txn", isFree + `"else":[{"put":{"key":"lock","value":"","ttl":"15s"}}]}`, nil, 5 * time.Second},
-		{"POST /v1/txn", `{"then":[{"put":{"key":"service","value":"","lease":"7"}}]}`, nil, 0},
+		{"PUT /v1/kv/lock?ttl=1m", "", []string{ifAbsent}},
+		{"PUT /v1/kv/lock?lease=7", "", []string{ifAbsent}},
+		{"PUT /v1/kv/service?ttl=45s", "", []string{ifAbsent, "Prefer: return=representation, registration"}},
+		{"POST /v1/txn", `{"if":[{"key":"job","exists":false}],"then":[{"put":{"key":"job","value":"","lease":"7"}}]}`, nil},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newTokenStore(t, true)
 			opened := time.Now()
-			s.access.Started = opened.Add(-10 * time.Second)
+			s.access.Started = opened
 			s.access.LastClosed = func() *time.Time { return &opened }
 			s.do(kv.Command{Op: kv.OpGrant, Lease: 7, TTL: 30 * time.Second})
 			method, target, _ := strings.Cut(row.call, " ")
-			headers := append(row.headers, "Authorization: Bearer ptn_root_s")
-
-			a := ask(t, s, method, target, row.body, headers...)
-			for a.Status == 503 && strings.Contains(a.Body, "locks of the lost cluster") {
-				time.Sleep(time.Second)
-				a = ask(t, s, method, target, row.body, headers...)
-			}
-			if got := time.Since(opened); a.Status >= 300 || got != row.accepted {
-				t.Errorf("%+v: returned %d after %v: %s", row, a.Status, got, a.Body)
+			a := ask(t, s, method, target, row.body, append(row.headers, "Authorization: Bearer ptn_root_s")...)
+			if took := time.Since(opened); a.Status >= 300 || took != 0 {
+				t.Errorf("%+v: returned %d after %v, want success at once: %s", row, a.Status, took, a.Body)
 			}
 		})
-	}
-}
-
-func TestLocksDoNotWaitAfterARestart(t *testing.T) {
-	s := newTokenStore(t, true)
-	s.access.Started = time.Now()
-	s.access.LastClosed = func() *time.Time { return nil }
-	a := ask(t, s, "PUT", "/v1/kv/lock?ttl=1m", "", "Authorization: Bearer ptn_root_s", "If-None-Match: *")
-	if a.Status != 201 {
-		t.Errorf("the lock returned %d, want 201: %s", a.Status, a.Body)
 	}
 }
