@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -107,6 +108,42 @@ func TestGuardDoesNotRecreateAKey(t *testing.T) {
 	u.succeed("put p/new override --ttl 1h", "del p/new", job, "del p/new")
 	if got := u.exits(4, job); !strings.Contains(got, `"p/new" was changed at revision`) {
 		t.Errorf("the error does not name the key:\n%s", got)
+	}
+}
+
+// Without the history, a deploy that only creates keys looks the same before it is made and after it is taken back.
+func TestGuardForNewKeysExpiresWithTheHistory(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	source := directory(t, map[string]string{"secret": "1"})
+	job := "apply --yes" + source + u.review(source)
+	u.succeed(job, "history --erase --yes", job, "del p/secret", "history --erase --yes")
+	if got := u.exits(4, job); !strings.Contains(got, "rolled back or erased, because the history no longer reaches") {
+		t.Errorf("the error does not say why:\n%s", got)
+	}
+	u.exits(4, "get p/secret")
+	u.exits(0, "apply --yes"+source+u.review(source))
+}
+
+func TestGuardAfterARestore(t *testing.T) {
+	t.Parallel()
+	lost := newUser(t)
+	before := oneWord(filepath.Join(t.TempDir(), "before"))
+	after := oneWord(filepath.Join(t.TempDir(), "after"))
+	lost.succeed("put p/pool 10", "backup "+before)
+	source := directory(t, map[string]string{"pool": "20"})
+	job := "apply --yes" + source + lost.review(source)
+	lost.succeed(job, "backup "+after)
+
+	for _, backup := range []string{before, after} {
+		u := newUser(t)
+		u.succeed("restore " + backup)
+		for _, job := range []string{job, "apply --yes --if-revision 2" + source} {
+			if got := u.exits(4, job); !strings.Contains(got, "restore") || !strings.Contains(got, "recover") {
+				t.Errorf("the error does not name the restore:\n%s", got)
+			}
+		}
+		u.exits(0, "apply --yes"+source)
 	}
 }
 

@@ -216,7 +216,7 @@ func (m *Match) checkRevision(s *kv.State) error {
 		return nil
 	case key == "":
 		failure.Detail = fmt.Sprintf("cannot tell what has changed since revision %d, because the history only reaches "+
-			"back to revision %d", since, s.History().Compacted())
+			"back to revision %d; %s", since, s.History().Compacted(), historyLossCauses)
 	default:
 		failure.Detail = m.describeChange(s.History(), key, revision, since)
 	}

@@ -63,14 +63,21 @@ func (m *Match) checkGuard(h history.History, changes []Change) error {
 		}
 		return m.checkMade(h)
 	}
+	if !isReviewed && !reaches(h, m.Guard.Revision) {
+		return outdatedGuardError()
+	}
 
+	// The tag covers the version of each existing key, so one such key proves that the changes have never been made. Only
+	// the history can tell whether a missing key has existed in between, as before a rollback.
+	onlyCreates := !slices.ContainsFunc(changes, func(c Change) bool { return c.Before.Exists() })
 	failure := &errs.Error{Err: errs.Precondition, Hint: reviewAgainHint}
 	if !isReviewed {
 		failure.Detail = "these are not the changes that were reviewed: the source, the options, a key, " +
 			"or the cluster's members have changed"
+	} else if onlyCreates && !reaches(h, m.Guard.Revision) {
+		failure.Detail = "cannot tell whether these new keys were deployed and then rolled back or erased, because the history " +
+			"no longer reaches back to the review; " + historyLossCauses
 	}
-	// The tag covers the version of each existing key. Only the history can tell whether a missing key has existed in
-	// between, as before a rollback. If it has forgotten that, the key is created as reviewed.
 	isChanged := func(key string) bool {
 		_, found := slices.BinarySearchFunc(changes, key, func(c Change, key string) int { return strings.Compare(c.After.Key, key) })
 		return found
@@ -82,6 +89,27 @@ func (m *Match) checkGuard(h history.History, changes []Change) error {
 		return err
 	}
 	return failure
+}
+
+// historyLossCauses follows the statement that the history does not reach a revision.
+const historyLossCauses = "it has turned over or was erased, or the cluster was restored or recovered"
+
+// reaches reports whether a revision is from this cluster's history, which has all later changes. That is never true for
+// a revision from before a restore or a recovery, because both skip revisions.
+func reaches(h history.History, revision int64) bool {
+	return h.Compacted() <= revision && revision <= h.Revision()
+}
+
+// outdatedGuardError returns the error for a guard that does not match, and whose review the history does not reach. A
+// cluster keeps no record of a restore or a recovery, and a tag cannot tell lost members from other changes. So the error
+// names both.
+func outdatedGuardError() error {
+	return &errs.Error{
+		Err: errs.Precondition,
+		Detail: "the guard does not match, and its review is not in this cluster's history: a restore or a recovery invalidates " +
+			"earlier guards; if there was none, the cluster, its members, a key, the source or the options have changed",
+		Hint: reviewAgainHint,
+	}
 }
 
 // checkMade returns errs.Precondition unless the history has a revision with exactly the reviewed changes.
@@ -103,6 +131,9 @@ func (m *Match) checkMade(h history.History) error {
 	endRevision()
 	if err != nil || wasMade {
 		return err
+	}
+	if !reaches(h, m.Guard.Revision) {
+		return outdatedGuardError()
 	}
 	return &errs.Error{
 		Err:    errs.Precondition,
