@@ -33,7 +33,7 @@ func TestDiffAndApply(t *testing.T) {
 	u.succeed("put prod/host old", "put prod/obsolete x", "put prod/lock me --ttl 1h")
 	dir := t.TempDir()
 	writeFiles(t, dir, map[string]string{"host": "new\n", "empty": "", "logo": "\x89\x00", "title\x1b": "\x1b[2J\u202e\r\n"})
-	source := " " + oneWord(dir) + " --prefix prod/ --delete"
+	source := " " + oneWord(dir) + " --prefix prod/ --delete --trim-line-break=false"
 
 	code, stdout, stderr := runCommand(t, append(words("diff"+source), "--endpoints", u.endpoint)...)
 	want := `--- /dev/null

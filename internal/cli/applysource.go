@@ -35,9 +35,13 @@ type matchFlags struct {
 	prefixes []string
 	from     string
 	noGit    bool
+	trim     bool
 	options  client.ApplyOptions
 	backup   sourceFlags
 }
+
+// trimFlag has a third state: if it is absent, the user has not chosen yet.
+const trimFlag = "trim-line-break"
 
 func addMatchFlags(c *cobra.Command) *matchFlags {
 	f := &matchFlags{}
@@ -45,6 +49,7 @@ func addMatchFlags(c *cobra.Command) *matchFlags {
 	c.Flags().StringVar(&f.from, "from-prefix", "", "in a file, take the keys that start with `OLD`, and replace OLD with P")
 	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
 	c.Flags().BoolVar(&f.noGit, "no-git", false, "read all files of a Git checkout as they are, including ignored ones")
+	c.Flags().BoolVar(&f.trim, trimFlag, false, "leave out the final line break of one-line values; to keep it, add =false")
 	c.Flags().StringVar(&f.backup.identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
 	c.Flags().BoolVar(&f.options.AllowAnonymous, "allow-anonymous", false,
 		"accept an export from a cluster that required authentication, even if this one does not")
@@ -55,7 +60,10 @@ const sourceHelp = `SOURCE is a directory, a file or a pipe; - is standard input
 key that consists of P and the file's path. In a Git checkout, these are the files that Git would commit, unless
 SOURCE itself is ignored. Symbolic links inside SOURCE are refused. A file is an export or a backup of Pontoon, or
 the output of consul kv export, Consul's ?recurse or etcdctl get -w json. In a file, P or --from-prefix selects the
-keys, and locks and keys with a lease are left out.`
+keys, and locks and keys with a lease are left out.
+
+Editors end a file with a line break, which many programs cannot parse in a URL or a number. If a file in a directory
+would add one to an existing one-line value, the command stops until you choose with --trim-line-break.`
 
 // match is a source that is compared with the keys under a prefix.
 type match struct {
@@ -65,6 +73,8 @@ type match struct {
 	source  keyfiles.Source
 
 	canRestore bool // pontoon restore would read the same keys from the source
+
+	lineBreaks keyfiles.LineBreakCheck
 }
 
 // withMatch opens the source in the command's argument, and calls run.
@@ -96,6 +106,13 @@ func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
 	m.source.Notes = &keyfiles.Notes{}
 	if renames {
 		m.source = m.source.Renamed(f.from, prefix)
+	}
+	// Editors do not write the values of an export. A guard allows only changes that diff has already checked.
+	mayHaveSlips := file == nil && m.options.Guard == ""
+	if f.trim {
+		m.source = m.source.WithoutFinalLineBreaks()
+	} else if mayHaveSlips && !c.Flag(trimFlag).Changed {
+		m.source = m.lineBreaks.Checked(m.source, m.eachStored)
 	}
 	m.options.SkipFolders = m.source.HasFolders
 	return run(m)
@@ -136,6 +153,26 @@ func (m *match) open(name string, from *sourceFlags, noGit bool) (io.ReadCloser,
 func (m *match) storedKeys() ([]api.Entry, error) {
 	list, err := m.List(m.Context(), client.Range{Prefix: m.prefix}, &client.ListOptions{KeysOnly: true})
 	return list.Items, err
+}
+
+const storedPageKeys = 5000
+
+// eachStored visits the keys under the prefix with their values. It keeps one page in memory.
+func (m *match) eachStored(visit func(*api.Entry)) error {
+	o := client.ListOptions{Limit: storedPageKeys}
+	for {
+		page, err := m.List(m.Context(), client.Range{Prefix: m.prefix}, &o)
+		if err != nil {
+			return err
+		}
+		for i := range page.Items {
+			visit(&page.Items[i])
+		}
+		if page.Next == "" {
+			return nil
+		}
+		o.After = page.Next
+	}
 }
 
 // printNotes says what a source has left out. It must have been read to its end.

@@ -28,6 +28,10 @@ func TestApplyInWorkTree(t *testing.T) {
 	u.run("apply"+source+" --yes", `"p/d/y.key" exists`)
 	u.run("get p/d/y.key", "^generated")
 	u.run("diff"+source+" --no-git --names-only", "overwrite  p/d/y.key")
+
+	u.succeed("del p/d/y.key")
+	writeFiles(t, repo, map[string]string{".gitattributes": "* text=auto", "c/a": "1\r\n2\r\n"})
+	u.run("diff"+source, `replaced CRLF with LF, as git add would, in 1 uncommitted file, such as "p/a".*\n\+1\n\+2\n`)
 }
 
 // As in a shell, .. after a link is the parent of the link's target.
@@ -112,4 +116,59 @@ func TestRestoreFromOtherStores(t *testing.T) {
 	u.run("ls --values", "^app/a\t1\ntop\t2\n <nil>")
 	u.succeed("undo top --yes")
 	u.run("get top", "^1 <nil>")
+}
+
+func TestFinalLineBreak(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put p/url old")
+	source := directory(t, map[string]string{"url": "new\n", "a": "1\n", "b": "2\r\n", "text": "1\n2\n"})
+	for _, command := range []string{"diff", "diff --names-only", "apply", "apply --yes", "apply --yes --if-revision 2"} {
+		got := u.exits(1, command+source)
+		if !strings.Contains(got, `"p/url"`) || !strings.Contains(got, "--trim-line-break;") || !strings.Contains(got, "-break=false") {
+			t.Errorf("%s does not name the key and both choices:\n%s", command, got)
+		}
+	}
+
+	guard := u.review(source + " --trim-line-break")
+	u.exits(4, "apply --yes"+source+guard)
+	u.exits(0, "apply --yes --trim-line-break"+source+guard)
+	u.run("ls --values", `^p/a\t1\np/b\t2\np/text\t"1\\n2\\n"\np/url\tnew\n <nil>`)
+
+	// The guard shows that the reviewer has chosen. Afterward, there is nothing to choose.
+	u.exits(0, "apply --yes"+source+u.review(source+" --trim-line-break=false"))
+	u.run("get p/url", "^new\n <nil>")
+	u.run("diff"+source, "^No keys differ")
+}
+
+func TestNewKeysWithLineBreaks(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	source := directory(t, map[string]string{"a": "1\n", "b": "2\r\n", "c": "3", "text": "1\n2\n"})
+	const remark = `2 new one-line values end in a line break, such as "p/a"`
+	for flags, want := range map[string]int{"": 1, " --names-only": 1, " --json": 1, " --trim-line-break": 0, " --trim-line-break=false": 0} {
+		if got := u.exits(4, "diff"+source+flags); strings.Count(got, remark) != want {
+			t.Errorf("diff%s prints this, want the remark %d times:\n%s", flags, want, got)
+		}
+	}
+	u.exits(0, "apply --yes"+source)
+	u.run("get p/b", "^2\r\n <nil>")
+
+	// An export is copied as it is.
+	u.succeed("put q/a 1")
+	u.runWith(strings.NewReader(u.exits(0, "export --prefix p/")), "apply - --from-prefix p/ --prefix q/ --yes", "Changed 4 keys")
+	u.run("get q/a", "^1\n <nil>")
+}
+
+func TestFinalLineBreakOnALaterPage(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	var export strings.Builder
+	for i := range storedPageKeys {
+		fmt.Fprintf(&export, `{"key":"p/%d","value":""}`+"\n", i)
+	}
+	fmt.Fprintf(&export, `{"end":true,"items":%d,"revision":1}`+"\n", storedPageKeys)
+	u.runWith(strings.NewReader(export.String()), "apply - --prefix p/ --yes", "Changed.*<nil>")
+	u.succeed("put p/url old")
+	u.run("diff"+directory(t, map[string]string{"url": "new\n"}), "would gain a final line break")
 }

@@ -1,18 +1,17 @@
 package cli
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/rogpeppe/go-internal/diff"
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
+	"pontoon/internal/cli/keyfiles"
 	"pontoon/internal/data/undo"
 )
 
@@ -52,6 +51,11 @@ func (m *match) diff() error {
 		refusal := undo.LeasedKeyError(plan.Changes[i].Key())
 		fmt.Fprintf(&b, "Warning: pontoon apply %s; %s\n", refusal.Detail, refusal.Hint)
 	}
+	if remark := m.lineBreaks.Remark(); remark != "" && m.json {
+		m.PrintErrln(remark)
+	} else if remark != "" {
+		fmt.Fprintln(&b, remark) // it belongs to the review
+	}
 	summary := "No keys differ."
 	if len(plan.Changes) > 0 {
 		summary = countKeys(len(plan.Changes)) + " would change."
@@ -87,7 +91,7 @@ func diffSide(e *api.Entry) (name string, text []byte) {
 	switch {
 	case e == nil:
 		return "/dev/null", nil
-	case utf8.Valid(e.Value) && bytes.IndexByte(e.Value, 0) < 0:
+	case keyfiles.IsText(e.Value):
 		return printableKey(e.Key), e.Value
 	}
 	// The mark in the header tells the summary from a text that imitates it.

@@ -43,6 +43,26 @@ func TestReadmeDeploy(t *testing.T) {
 	member.Want(http.StatusNotFound, http.MethodGet, "/prod/obsolete", "")
 }
 
+// The copy has every key and byte, even in a checkout whose rules would ignore or convert them as files.
+func TestCopyRecipe(t *testing.T) {
+	t.Parallel()
+	script := harness.Submatches("(?s)### Copy a folder.*?```sh\n(.*?)```", harness.ReadFile(t, "../../docs/recipes.md"))[0]
+	s := harness.StartCluster(t, 1)
+	member := s.Procs[1]
+	member.Put("config/port", "9090")
+	for _, v := range harness.AwkwardValues {
+		member.Put("config/"+v.Name, v.Bytes)
+		member.Put("dev/"+v.Name, "old")
+	}
+
+	env := []string{"PONTOON_ENDPOINTS=" + member.URL, "PATH=" + filepath.Dir(s.Binary) + ":" + os.Getenv("PATH")}
+	const checkout = "git init -q; echo '* text' >.gitattributes; echo port >.gitignore\n"
+	harness.Run(t, harness.Command(t.TempDir(), env, "sh", "-ec", checkout+script)).WantExit(0)
+	for _, v := range harness.AwkwardValues {
+		member.WantValue("dev/", v)
+	}
+}
+
 // The watch loop for Python keeps the text values, whatever else is written or deleted.
 func TestWatchLoopSurvivesBinaryValues(t *testing.T) {
 	t.Parallel()

@@ -90,7 +90,7 @@ func (r *directoryReader) readFolder(folder string) error {
 // list returns the entries of a plain directory, or what Git would commit at any depth. In a checkout, no name comes from
 // the disk, so none has to be matched with Git's spelling.
 func (r *directoryReader) list(folder string) (entries []entry, err error) {
-	c := &checkout{ctx: r.ctx, dir: filepath.Join(r.dir, folder), attributes: map[[2]string]string{}}
+	c := &checkout{ctx: r.ctx, dir: filepath.Join(r.dir, folder)}
 	isCheckout := isTop(c.dir) || (folder == "" && findTop(c.dir) != "")
 	if isCheckout && !r.NoGit && !c.isIgnored() {
 		entries, ignored := c.list()
@@ -164,15 +164,19 @@ func (r *directoryReader) readEntry(name string, e *entry) error {
 	r.folded[strings.ToLower(name)] = info
 
 	value, err := os.ReadFile(location)
-	if err == nil && e.git != nil {
-		value, err = e.asCloned(value)
-	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return pathError(name, err)
-	case placeholder.Match(value):
+	}
+	if placeholder.Match(value) {
 		return fmt.Errorf("%q is a Git LFS pointer, or is encrypted by git-crypt; run git lfs pull or git-crypt unlock", name)
-	case info.Name() != gitKeep:
+	}
+	if e.git != nil {
+		value, err = e.value(value, func() { r.note(convertedByGit, r.Prefix+name) })
+		if err != nil {
+			return pathError(name, err)
+		}
+	}
+	if info.Name() != gitKeep {
 		r.files++
 	}
 	return r.visitPath(name, value)

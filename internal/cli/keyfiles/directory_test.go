@@ -89,6 +89,8 @@ git submodule -q add ../lib c/lib; commit; `
 // brokenGit imitates the placeholder on a Mac without the command line tools.
 const brokenGit = `mkdir ../bin; printf '#!/bin/sh\necho xcrun >&2; exit 1' >../bin/git; chmod +x ../bin/git`
 
+const oldGit = `mkdir ../bin; printf '#!/bin/sh\necho git version 2.9.5.windows.1' >../bin/git; chmod +x ../bin/git`
+
 func TestIgnoredFiles(t *testing.T) {
 	for _, tt := range []directoryTest{
 		{name: "committed", want: "a"},
@@ -126,7 +128,7 @@ func TestIgnoredFiles(t *testing.T) {
 		{name: "another owner", env: []string{"GIT_TEST_ASSUME_DIFFERENT_OWNER=1"}, want: "error: .*safe.directory.*"},
 		{name: "damaged index", script: "echo x >.git/index", want: "error: could not ask git.*index.*"},
 		{name: "missing repository", script: "rm -rf .git; echo 'gitdir: gone' >.git", want: "error: could not ask git.*gone.*"},
-		{name: "committed repository", script: "git init -q --bare c/b", dir: "c/b", want: "error: could not ask git.*"},
+		{name: "old git", script: oldGit, env: []string{"PATH=ROOT/bin"}, want: "error: git 2.9 is too old; install 2.17 or later.*--no-git"},
 		{name: "only ignored files", script: "rm c/a", want: "error: .*no files, or only.*git add --force.*"},
 		{name: "deployed before", stored: ".env", keep: true, want: `error: .*"p/.env" exists.*git add --force.*pontoon del`},
 		{name: "repository deployed before", script: "git init -q c/build", stored: "build/d/b", want: `error: .*"p/build/d/b" exists.*`},
@@ -271,49 +273,5 @@ func TestLinks(t *testing.T) {
 		{name: "no git, to .git", script: "ln -s .git l", noGit: true, dir: "l", want: refused},
 	} {
 		t.Run(tt.name, tt.run)
-	}
-}
-
-func TestLineEndings(t *testing.T) {
-	const (
-		files   = `printf 'v\n' >c/a; printf 'v\r\n' >c/dos; commit; `
-		windows = files + "git clone -qc core.autocrlf=true . ../w; cd ../w; "
-		filter  = windows + `echo 'x filter=f' >.gitattributes; printf 'v\r\n' >c/x; git config filter.f.clean `
-		utf16   = windows + `echo 'x working-tree-encoding=UTF-16LE' >.gitattributes; printf 'v\0\n\0' >c/x`
-	)
-	for _, tt := range []directoryTest{
-		{name: "from Windows", script: windows, want: "a\n dos"},
-		{name: "edited on Windows", script: windows + `printf 'e\r\n' | tee c/a c/dos c/new`, want: "a=e\n dos=e\r\n new=e"},
-		{name: "read on another system", script: windows + "git config core.autocrlf false", want: `error: "a": .*core.autocrlf.*`},
-		{name: "requested", script: windows + `echo '*.bat eol=crlf' >.gitattributes; echo v >c/b.bat`, want: "a\n b.bat\r\n dos"},
-		{name: "encoding", script: utf16 + "; commit; rm c/x; git checkout c/x", want: `error: "x": .*encoding.*eol=.*`},
-		{name: "encoding with a rule", script: utf16 + "; echo 'x eol=lf' >>.gitattributes; commit; rm c/x; git checkout c/x",
-			want: "a\n dos\r\n x\x00\n\x00"},
-		{name: "binary filter", script: filter + "gzip; commit", want: "a\n dos\r\n x"},
-		{name: "text filter", script: filter + "'tr v w'; commit", want: `error: "x": .*-text.*`},
-	} {
-		tt.dir = "../w/c"
-		t.Run(tt.name, tt.run)
-	}
-}
-
-// The clone lacks the rules for ignoring files, and files with CRLF that are not checked out.
-func TestPartialCloneFetchesNothing(t *testing.T) {
-	const partial = `printf 'v\r\n' >c/dos; echo other >elsewhere; commit; git config uploadpack.allowFilter true
-git clone -q --no-checkout --filter=blob:none "file://$PWD" ../p; cd ../p; git sparse-checkout set --no-cone /c/; git checkout -q
-git config remote.origin.uploadpack "touch '$FETCHED'; git upload-pack"; `
-	for _, tt := range []directoryTest{
-		{name: "complete source", script: partial, dir: "../p/c", want: "a dos"},
-		{name: "incomplete source", script: partial, dir: "../p", want: "error: .*outside the sparse checkout.*"},
-		{name: "unknown rules", script: partial + "file c/.env", dir: "../p/c", want: "error: could not ask git.*"},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			fetched := filepath.Join(t.TempDir(), "fetched")
-			t.Setenv("FETCHED", fetched)
-			tt.run(t)
-			if _, err := os.Stat(fetched); err == nil {
-				t.Error("git has fetched from the origin")
-			}
-		})
 	}
 }

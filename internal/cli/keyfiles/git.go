@@ -1,24 +1,15 @@
 package keyfiles
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"crypto/sha1"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 )
-
-// callerVariables are set by Git for hooks and aliases. They describe the caller's repository and working directory, so
-// they would make git apply the wrong rules in the source.
-var callerVariables = regexp.MustCompile(`^GIT_(DIR|WORK_TREE|COMMON_DIR|INDEX_FILE|LITERAL_PATHSPECS)=`)
 
 // isTop reports whether dir is the top of a checkout. It may be damaged, but a .git with a single file is a leftover.
 func isTop(dir string) bool {
@@ -52,38 +43,14 @@ type checkout struct {
 	dir string // a real path
 	err error  // the first failure, or a refusal
 
-	hasOthers  bool                 // set by isIgnored
+	repository string // set by the first call of git
+	hasOthers  bool   // set by isIgnored
+
+	// These are set by list.
 	attributes map[[2]string]string // by the names of the file and of the attribute
-	autoCRLF   bool
-}
+	config     map[string]string
 
-// git runs git in c.dir, and returns the items of its output. NULs separate the items of both input and output.
-func (c *checkout) git(input []string, args ...string) []string {
-	// A commit can contain files that look like a bare repository, whose configuration could name a program to run.
-	safety := []string{"-c", "safe.bareRepository=explicit", "-c", "core.fsmonitor="}
-	command := exec.CommandContext(c.ctx, "git", slices.Concat(safety, args)...)
-	command.Dir = c.dir
-	// Git must use the repository that findTop has found, and a partial clone must not fetch anything.
-	command.Env = append(slices.DeleteFunc(os.Environ(), callerVariables.MatchString), "LC_ALL=C", "GIT_FLUSH=0",
-		"GIT_DISCOVERY_ACROSS_FILESYSTEM=1", "GIT_CEILING_DIRECTORIES="+filepath.Dir(findTop(c.dir)), "GIT_ALLOW_PROTOCOL=none")
-	command.Stdin = strings.NewReader(strings.Join(input, "\x00"))
-	var message strings.Builder
-	command.Stderr = &message
-
-	out, err := command.Output()
-	// Git only warns if it cannot read a directory, or cannot fetch the rules for one.
-	reason := strings.Join(strings.Fields(message.String()), " ")
-	isIncomplete := strings.Contains(reason, "could not open directory") || strings.Contains(reason, "fatal: ")
-	foundNothing := args[0] == "check-ignore" && command.ProcessState.ExitCode() == 1
-	failed := err != nil && !foundNothing
-	if c.err == nil && (isIncomplete || failed) {
-		c.err = fmt.Errorf("could not ask git which files belong to the source: %s\n"+
-			"fix this, or read all files as they are, including ignored ones, with --no-git", cmp.Or(reason, fmt.Sprint(err)))
-	}
-	if c.err != nil || len(out) == 0 {
-		return nil
-	}
-	return strings.Split(strings.TrimSuffix(string(out), "\x00"), "\x00")
+	reports map[string]eolReport // by the file's name; set by the first call of report
 }
 
 // others returns the untracked files, and repositories with a final slash. Git reads the rules for ignoring them only if
@@ -123,98 +90,61 @@ func (c *checkout) list() (entries []entry, ignored []string) {
 		}
 	}
 
-	for item := range slices.Chunk(c.git(names, "check-attr", "-z", "--stdin", "--all"), 3) {
-		c.attributes[[2]string(item)] = item[2]
-	}
-	autoCRLF := strings.Join(c.git(nil, "config", "-z", "--default=false", "core.autocrlf"), "")
-	c.autoCRLF = !slices.Contains([]string{"", "0", "false", "no", "off"}, strings.ToLower(autoCRLF))
+	c.readSettings(names)
 	if c.err == nil {
 		c.err = checkCommit(c.ctx, findTop(c.dir))
 	}
 	return entries, ignored
 }
 
+// readSettings reads Git's configuration, and the attributes of the named files.
+func (c *checkout) readSettings(names []string) {
+	c.attributes = map[[2]string]string{}
+	for item := range slices.Chunk(c.git(names, "check-attr", "-z", "--stdin", "--all"), 3) {
+		c.attributes[[2]string(item)] = item[2]
+	}
+
+	c.config = map[string]string{}
+	for _, item := range c.git(nil, "config", "-z", "--list") {
+		name, value, hasValue := strings.Cut(item, "\n")
+		if !hasValue {
+			value = "true"
+		}
+		c.config[name] = value
+	}
+}
+
 // checkCommit fails if a work tree, or one around it, lacks commits that a rebase has yet to replay, or is a submodule at
 // another commit than the recorded one.
 func checkCommit(ctx context.Context, top string) error {
 	c := checkout{ctx: ctx, dir: top}
-	repository := strings.TrimSuffix(strings.Join(c.git(nil, "rev-parse", "--absolute-git-dir"), ""), "\n")
+	parent := c.line("rev-parse", "--show-superproject-working-tree")
+	if c.err != nil {
+		return c.err
+	}
 	for _, state := range []string{"rebase-merge", "rebase-apply/rebasing"} {
-		if _, err := os.Stat(filepath.Join(repository, state)); err == nil && c.err == nil {
+		if _, err := os.Stat(filepath.Join(c.repository, state)); err == nil {
 			return fmt.Errorf("%q is in the middle of a rebase, so it may lack commits; run git rebase --continue, or --abort", top)
 		}
 	}
-	parent := c.git(nil, "rev-parse", "--show-superproject-working-tree")
-	if len(parent) == 0 {
+	if parent == "" {
+		return nil
+	}
+
+	// git diff-files would compare the commits too, but it can start filters.
+	head := c.line("rev-parse", "HEAD")
+	if c.err != nil {
 		return c.err
 	}
-	c.dir = filepath.Clean(strings.TrimSuffix(parent[0], "\n"))
-	if len(c.git(nil, "diff-files", "--name-only", "--ignore-submodules=dirty", "--", ":(literal)"+top)) > 0 {
+	c = checkout{ctx: ctx, dir: filepath.Clean(parent)}
+	recorded := c.line("ls-files", "--stage", "--", ":(literal)"+top)
+	if c.err == nil && !strings.HasPrefix(recorded, "160000 "+head+" 0\t") {
 		return fmt.Errorf("the submodule %q is not at the recorded commit; run git submodule update --recursive, or git add it", top)
 	}
 	if c.err != nil {
 		return c.err
 	}
 	return checkCommit(ctx, c.dir)
-}
-
-// encodedCRLF matches CRLF, also in UTF-16 and UTF-32.
-var encodedCRLF = regexp.MustCompile(`\r\x00*\n`)
-
-// isControl reports whether a character may make Git take a file for binary.
-func isControl(c rune) bool { return (c < ' ' && c != '\t' && c != '\n') || c == 0x7f }
-
-// asCloned returns a file's content with the line endings that it would have after git add, in a new clone on Linux.
-//
-// The rules are those of gitattributes(5). Git stores a file with LF if it has the attribute text or eol, and checks it
-// out with CRLF everywhere if eol says so. With text=auto, or with core.autocrlf and no attribute, it does the same,
-// except for binary files and those with CRLF in the index. git ls-files --eol reports these two facts, but for all files
-// it would double the command's CPU time. So it only gets the few that their content and object ID do not settle.
-func (e *entry) asCloned(value []byte) ([]byte, error) {
-	attribute := func(name string) string { return e.git.attributes[[2]string{e.name, name}] }
-	stored := bytes.ReplaceAll(value, []byte("\r\n"), []byte("\n"))
-	cloned := stored
-	if attribute("eol") == "crlf" {
-		cloned = bytes.ReplaceAll(stored, []byte("\n"), []byte("\r\n"))
-	}
-	text := cmp.Or(attribute("text"), attribute("crlf"))
-	hasNoRule := text == "" && attribute("eol") == ""
-	isOff := hasNoRule && !e.git.autoCRLF
-	isAuto := hasNoRule || text == "auto"
-	hasFilter := attribute("filter") != ""
-	hasEncoding := attribute("working-tree-encoding") != ""
-	switch {
-	case hasEncoding && !isOff && text != "unset" && attribute("eol") == "" && encodedCRLF.Match(value):
-		return nil, errors.New("it has an encoding, and its line endings depend on the system; set eol=lf or eol=crlf in .gitattributes")
-	case bytes.Equal(cloned, value), text == "unset", hasEncoding, isAuto && slices.Contains(value, 0):
-		return value, nil
-	case isOff && e.hasInIndex(stored): // as in a checkout from Windows that is read in WSL or in a container
-		return nil, errors.New("only its line endings differ from Git's; run git config core.autocrlf true, or git add to keep them")
-	case isOff:
-		return value, nil
-	case !isAuto, !hasFilter && !bytes.ContainsFunc(stored, isControl) && (e.state == "" || e.hasInIndex(stored)):
-		return cloned, nil
-	case len(stored) < len(value) && e.hasInIndex(value):
-		return value, nil
-	}
-
-	// Git converts a filter's output. Unless that is binary, as with git-crypt, the effect on the file is unknown.
-	facts := strings.Join(e.git.others("--cached", "--eol", "--", ":(literal)"+e.name), "")
-	isKept := strings.HasPrefix(facts, "i/crlf") || strings.HasPrefix(facts, "i/mixed") || strings.Contains(facts, " w/-text ")
-	switch {
-	case isKept, hasFilter && strings.HasPrefix(facts, "i/-text"):
-		return value, nil
-	case hasFilter && !e.hasInIndex(stored):
-		return nil, errors.New("its line endings depend on a filter; mark it as -text in .gitattributes")
-	}
-	return cloned, e.git.err
-}
-
-// hasInIndex reports whether Git's index has this content for the file, with either of its hash functions.
-func (e *entry) hasInIndex(content []byte) bool {
-	blob := fmt.Appendf(nil, "blob %d\x00%s", len(content), content)
-	return strings.Contains(e.state, fmt.Sprintf("%x", sha1.Sum(blob))) ||
-		strings.Contains(e.state, fmt.Sprintf("%x", sha256.Sum256(blob)))
 }
 
 // resolve returns the real path of a directory, and checks the symbolic links in it. Most are part of the machine's
@@ -286,6 +216,6 @@ func isBelow(dir, name string) bool {
 // there. The first command fails for a target outside the work tree.
 func (c checkout) isCommitted(target string) bool {
 	tracked := c.git(nil, "ls-files", "--recurse-submodules", "--", ":(literal)"+target)
-	c.dir = target
-	return len(tracked) > 0 && len(c.others("--exclude-standard")) == 0 && c.err == nil
+	inside := checkout{ctx: c.ctx, dir: target}
+	return len(tracked) > 0 && len(inside.others("--exclude-standard")) == 0 && inside.err == nil
 }

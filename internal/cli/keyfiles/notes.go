@@ -13,11 +13,12 @@ import (
 type loss struct{ format, noun string }
 
 var (
-	ignoredByGit  = loss{"left out %s that Git ignores", "file"}
-	leased        = loss{"left out %s with a lease, a session or a lock", "key"}
-	consulFolder  = loss{"left out %s of Consul", "folder"}
-	consulFlags   = loss{"dropped Consul's flags of %s", "key"}
-	consulSection = loss{"merged %s from Consul's other namespaces or partitions with the default one", "key"}
+	ignoredByGit   = loss{"left out %s that Git ignores", "file"}
+	convertedByGit = loss{"replaced CRLF with LF, as git add would, in %s", "uncommitted file"}
+	leased         = loss{"left out %s with a lease, a session or a lock", "key"}
+	consulFolder   = loss{"left out %s of Consul", "folder"}
+	consulFlags    = loss{"dropped Consul's flags of %s", "key"}
+	consulSection  = loss{"merged %s from Consul's other namespaces or partitions with the default one", "key"}
 )
 
 // noter receives each key that is affected by a loss.

@@ -6,6 +6,9 @@
 //	sort.go             the order that a restore needs
 //	directory.go        directories with one file for each key
 //	git.go              what Git would commit, and which links a commit could have made
+//	gitcommand.go       how Git is run, so that a checkout cannot start a program
+//	gitcontent.go       the value of a file in a checkout: filters and line endings
+//	linebreak.go        the final line break that an editor adds to a one-line value
 //	directorywriter.go  exports into a directory
 //	notes.go            what a source has left out
 //	controls.go         JSON that is safe to print
