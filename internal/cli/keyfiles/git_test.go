@@ -21,7 +21,7 @@ func TestLineEndings(t *testing.T) {
 		latin1  = windows + `echo 'x working-tree-encoding=ISO-8859-1' >.gitattributes; printf '\374\n' >c/x`
 		ident   = windows + `echo '* ident' >.gitattributes; echo '$Id$' >c/x`
 		// The attribute comes after a binary file.
-		later   = `printf '\0\r\n\n' >c/x; commit; echo '* %s' >.gitattributes; git add .gitattributes; git commit -qm later; `
+		later   = `printf '\r\n\n\0' >c/x; commit; echo '* %s' >.gitattributes; git add .gitattributes; git commit -qm later; `
 		cloneAs = "git clone -qc core.autocrlf=true . ../w"
 	)
 	for _, tt := range []directoryTest{
@@ -31,22 +31,22 @@ func TestLineEndings(t *testing.T) {
 		{name: "odd name", script: windows + `printf 'e\r\n' >'c/ x` + "\t\n" + `y'`, want: "x\t\ny=e\n a\n dos"},
 		{name: "setting without a value", script: windows + `printf '[core]\nautocrlf\n' >>.git/config`, want: "a\n dos"},
 		{name: "read on another system", script: windows + "git config core.autocrlf false", want: `error: "a": .*core.autocrlf.*`},
-		{name: "requested", script: windows + `echo 'x eol=crlf' >.gitattributes; echo v >c/x` + again, want: "a\n dos\r\n x"},
+		{name: "requested", script: windows + `echo 'x eol=crlf' >.gitattributes; printf 'e\nf' >c/x` + again, want: "a\n dos\r\n x=e\r\nf"},
 		{name: "second work tree", script: files + "git config core.autocrlf true; git worktree add -q ../w", want: "a\n dos"},
 		{
 			name:   "submodule with its own configuration",
-			script: windows + "git remote remove origin; " + addSubmodule + `git -C c/lib config core.autocrlf false; printf 'e\r\n' | tee c/a c/lib/b`,
-			want:   "a=e\n dos\r\n lib/.gitignore=secret\n lib/b=e",
+			script: windows + "git remote remove origin; " + addSubmodule + `git -C c/lib config core.autocrlf false; printf 'e\r\nf' | tee c/a c/lib/b`,
+			want:   "a=e\nf dos\r\n lib/.gitignore=secret\n lib/b=e\r\nf",
 		},
-		{name: "later attribute", script: fmt.Sprintf(later, "text eol=lf") + cloneAs, want: "a x=\x00"},
-		{name: "unknown attribute", script: fmt.Sprintf(later, "text=false") + cloneAs, want: "a x=\x00"},
+		{name: "later attribute", script: fmt.Sprintf(later, "text eol=lf") + cloneAs, want: "a x=\r\n\n\x00"},
+		{name: "unknown attribute", script: fmt.Sprintf(later, "text=false") + cloneAs, want: "a x=\r\n\n\x00"},
 		{name: "damaged by the checkout", script: fmt.Sprintf(later, "text") + cloneAs, want: `error: "x": .*binary.*-text.*`},
 		{name: "encoding", script: utf16 + again, want: `error: "x": .*encoding.*eol=.*`},
 		{name: "encoding with a rule", script: utf16 + "; echo 'x eol=lf' >>.gitattributes" + again, want: "a\n dos\r\n x\x00\n\x00"},
 		{name: "encoding with single bytes", script: latin1 + again, want: `error: "x": .*encoding.*eol=.*`},
 		{name: "ident", script: ident + again, want: `error: "x": .*Id.*eol=.*`},
 		{name: "ident with a rule", script: ident + "; echo 'x eol=lf' >>.gitattributes" + again, want: "a\n dos\r\n x=.Id: \\w+ ."},
-		{name: "ident without an ID", script: ident + `; printf 'e\r\n' >c/x`, want: "a\n dos\r\n x=e"},
+		{name: "ident without an ID", script: ident + `; printf 'e\r\nf' >c/x`, want: "a\n dos\r\n x=e\nf"},
 		{name: "binary filter", script: filter + "gzip; commit", want: "a\n dos\r\n x"},
 		{name: "text filter", script: filter + "'tr v w'; commit", want: `error: "x": .*-text.*`},
 	} {
