@@ -16,7 +16,8 @@ const BinaryVariable = "PONTOON_TEST_BINARY"
 // Binary returns the path of the pontoon binary, which is both the server and the command-line client.
 //
 // It builds the version that the test's go.mod selects, without the race detector. The binary is in Go's build cache:
-// test packages share it, it is rebuilt only if its source has changed, and the go command eventually deletes it.
+// test packages share it, it is rebuilt only if its source has changed, and the go command eventually deletes it. In
+// this build, a cluster that awaits a restore opens after 10 seconds instead of a minute.
 //
 // The first build downloads the server's dependencies, even if you have run go mod download in the test's module. To
 // run tests without network access, build the binary beforehand, and set PONTOON_TEST_BINARY to its path.
@@ -56,8 +57,9 @@ func build() (path string, err error) {
 		return "", fmt.Errorf("lock %s: %w", source, err)
 	}
 	// Unlike go build, go run caches the binary. The first time, it runs a temporary copy, which it then deletes.
+	const testBuild = "-ldflags=-X=" + module + "/internal/frontend.testBuild=yes"
 	for range 2 {
-		if path, err = goCommand(source, "run", `-exec=/bin/sh -c 'echo "$0"'`, "."); err != nil {
+		if path, err = goCommand(source, "run", testBuild, `-exec=/bin/sh -c 'echo "$0"'`, "."); err != nil {
 			return "", err
 		}
 		if _, err = os.Stat(path); err == nil {

@@ -21,7 +21,6 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -223,7 +222,7 @@ func TestProcessSimultaneousRestores(t *testing.T) {
 	p := s.Procs[1]
 	c := newRestoreClient(t, client.Options{Endpoints: s.ClientURLs()})
 	// Otherwise, the second restore would wait for old locks, and the member would give up on the stalled one meanwhile.
-	time.Sleep(frontend.MinLockWait)
+	poll.Until(t, "the end of the wait for old locks", func() bool { return p.Status().UptimeSeconds > 10 })
 	first := stallRestore(t, c, "first/")
 
 	// A file that is not a backup does not disturb the running restore.

@@ -52,11 +52,19 @@ func TestProcessExtraBackup(t *testing.T) {
 		t.Errorf("the plan must use the regular backup, and say that one key stays:\n%s", out)
 	}
 
+	restore("--dry-run", "--prefix", "size").WantLog("is an extra backup")
+
+	s.Kill(1)
+	s.DeleteData(1)
+	s.Spawn(1, "--backup-dir", "off").WaitReady()
+	restore("--prefix", "color", "--yes")
+	s.Procs[1].Get("color", "green")
+
 	s.Kill(1)
 	s.DeleteData(1)
 	p := s.Spawn(1, "--await-restore")
 	p.WaitReady()
-	restore().WantLog("may still hold locks")
+	restore()
 	p.Get("color", "green")
 	p.Get("size", "large")
 }
@@ -76,6 +84,54 @@ func TestProcessEtcdListsWaitForServices(t *testing.T) {
 	harness.Must(t, <-registered)
 	if err != nil || list.Count != 1 {
 		t.Errorf("the list is %v with error %v, want the instance", list, err)
+	}
+}
+
+// The binary that users build waits for the whole minute, even if the leader changes meanwhile and the command has a short
+// timeout. By then, the holder of a long lock has stopped, and a service with a long TTL is trying to register again.
+func TestProcessRestoreWaitsForTheRealMinute(t *testing.T) {
+	t.Parallel()
+	s := harness.NewCluster(t, 3)
+	s.Binary = harness.RealBinary(t)
+	s.Start(1, 2, 3)
+	command := func(args ...string) *harness.Process {
+		env := []string{"PONTOON_ENDPOINTS=" + strings.Join(s.ClientURLs(), ",")}
+		return harness.Run(t, harness.Command(s.Dir, env, s.Binary, args...))
+	}
+	s.Procs[1].Put("color", "blue")
+	command("backup", "backup.ndjson").WantExit(0)
+	command("register", "web/1", "up", "--ttl", "1h")
+	holder := command("lock", "job", "--ttl", "1h", "--", "sleep", "600")
+	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/v1/kv/web/1", "")
+	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/v1/kv/job", "")
+
+	s.KillAll()
+	started := time.Now()
+	for _, id := range s.IDs() {
+		s.DeleteData(id)
+		s.Spawn(id, "--await-restore")
+	}
+	s.WaitReady(1, 2, 3)
+	leader := 0
+	poll.Until(t, "a leader", func() bool {
+		leader = int(s.Procs[1].Status().Leader)
+		return leader != 0
+	})
+	follower := s.Procs[leader%3+1]
+	restore := command("restore", "backup.ndjson", "--endpoints", follower.URL, "--timeout", "10s")
+	restore.WaitForLog("may still hold locks of the lost cluster, so the new one opens no sooner than 60 s after")
+	poll.Until(t, "the restored key", func() bool { return follower.Status().Keys == 1 })
+	s.Kill(leader)
+
+	holder.WantFailure(1, "lost the lock")
+	wantClosed(t, follower)
+	restore.WantExit(0)
+	if took := time.Since(started); took < time.Minute {
+		t.Errorf("the cluster has opened after %v, want a minute", took)
+	}
+	follower.Want(http.StatusCreated, http.MethodPut, "/v1/kv/job?ttl=1m", "", "If-None-Match", "*")
+	if list := follower.Want(http.StatusOK, http.MethodGet, "/v1/kv?prefix=web/", "").Body; !strings.Contains(list, "web/1") {
+		t.Errorf("the first list lacks the service: %s", list)
 	}
 }
 

@@ -27,16 +27,19 @@ func expiredLocks(ttls ...string) string {
 	return b.String() + fmt.Sprintf(`{"end":true,"items":%d,"revision":9}`, len(ttls))
 }
 
+// Neither the TTLs in the backup nor a timeout change the wait.
 func TestRestoreWaitsForLocks(t *testing.T) {
 	for _, row := range []struct {
 		ttls           []string
 		query          string
 		running, opens time.Duration // since the member's start
 	}{
-		{nil, "", 0, 10 * time.Second},
-		{[]string{"45s", "5s", "1h"}, "", 5 * time.Second, 45 * time.Second},
+		{nil, "", 0, time.Minute},
+		{[]string{"45s", "5s", "1h"}, "", 5 * time.Second, time.Minute},
 		{[]string{"1m"}, "&atomic", 0, time.Minute},
-		{[]string{"1m"}, "&timeout=1s", 2 * time.Minute, 2 * time.Minute},
+		{nil, "&timeout=1s", 0, time.Minute},
+		{nil, "&atomic&timeout=1s", 59 * time.Second, time.Minute},
+		{[]string{"1h"}, "&timeout=1s", 2 * time.Minute, 2 * time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			started := time.Now()
@@ -47,14 +50,6 @@ func TestRestoreWaitsForLocks(t *testing.T) {
 				t.Errorf("%+v: after %v, closed is %t, with %d keys", row, got, s.AwaitsRestore(), s.State.Len())
 			}
 		})
-	}
-}
-
-func TestRestoreWithShortTimeoutSaysWhyItMustWait(t *testing.T) {
-	s := newClosedStore(t)
-	got := s.as(t, "root", 503, "POST /v1/kv?restore&timeout=5s", expiredLocks("45s"))
-	if !strings.Contains(got, "locks of the lost cluster") || !s.AwaitsRestore() {
-		t.Errorf("the restore returned %s, and closed is %t", got, s.AwaitsRestore())
 	}
 }
 
