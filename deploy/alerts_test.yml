@@ -21,7 +21,7 @@ tests:
       - {series: 'pontoon_recovering{job="a", instance="1"}', values: '1x10 0x50'}
       - {series: 'pontoon_certificate_end_timestamp_seconds{job="a", instance="1"}', values: '864000x60'}
       - {series: 'pontoon_backup_timestamp_seconds{job="a", instance="1"}', values: '0x60'}
-      - {series: 'pontoon_backup_failures_total{job="a", instance="1"}', values: '0+1x10 10x80'}
+      - {series: 'pontoon_backup_failing{job="a", instance="1"}', values: '1x50 0x40'}
       - {series: 'pontoon_failing_tasks{job="a", instance="1"}', values: '1x10 0x80'}
       - {series: 'pontoon_http_requests_total{job="a", instance="1", route="/{key}", code="204"}', values: '0+100x90'}
       - {series: 'pontoon_http_requests_total{job="a", instance="1", route="/{key}", code="504"}', values: '0+4x90'}
@@ -63,7 +63,7 @@ tests:
       - {series: 'pontoon_certificate_end_timestamp_seconds{job="b", instance="1"}', values: '360000x90'}
       - {series: 'pontoon_backup_timestamp_seconds{job="a", instance="1"}', values: '9000000x90'} # its clock is ahead
       - {series: 'pontoon_backup_timestamp_seconds{job="b", instance="1"}', values: '-180000x90'}
-      - {series: 'pontoon_backup_failures_total{job="c", instance="1"}', values: '0+1x90'}
+      - {series: 'pontoon_backup_failing{job="c", instance="1"}', values: '1x90'}
       - {series: 'pontoon_failing_tasks{job="c", instance="1"}', values: '1x90'}
       - {series: 'up{job="pontoon-d", instance="1"}', values: '0x90'}
       - {series: 'pontoon_has_leader{job="pontoon-d", instance="2"}', values: '1x90'}

@@ -82,8 +82,8 @@ func (s survey) rewordAdvice() {
 	}
 }
 
-// adviseEachMember adds the advice that follows from a member's own status: its peer port bypasses authentication, or
-// it has no room for updates of its data or for all of its backups.
+// adviseEachMember adds the advice that follows from a member's own status: its peer port bypasses authentication, it
+// has no room for updates of its data or for all of its backups, or its extra backups are paused.
 func (s survey) adviseEachMember() {
 	for i, m := range s {
 		if m.status.PeerPortUnprotected {
@@ -96,6 +96,9 @@ func (s survey) adviseEachMember() {
 		if b := m.status.Backups; b != nil && b.Shortened {
 			s[i].advice = append(s[i].advice, "backups were deleted or skipped for lack of disk space: "+
 				"free some space, or set PONTOON_BACKUP_DIR to another disk")
+		}
+		if b := m.status.Backups; b != nil && b.ExtraPaused != "" {
+			s[i].advice = append(s[i].advice, "extra backups are paused, because "+oneLine(b.ExtraPaused))
 		}
 	}
 }

@@ -121,11 +121,19 @@ func Certificates(r prometheus.Registerer, expiry func() time.Time) {
 		"The earliest expiry of the certificates and authorities that this member depends on, as a Unix time.")
 }
 
-// Backups registers a gauge of when the newest backup of this member was started, and a counter of failures.
-func Backups(r prometheus.Registerer, last func() time.Time, failures func() int64) {
+// Backups registers a gauge of when the newest backup of this member was started, a counter of failures, and a
+// gauge of whether they continue.
+func Backups(r prometheus.Registerer, last func() time.Time, failures func() int64, isFailing func() bool) {
 	Func(r, "backup_timestamp_seconds", func() int64 { return last().Unix() },
 		"When the newest complete backup of this member was started, as a Unix time; 0 if there is none.")
 	Func(r, "backup_failures_total", failures, "Failed attempts to write a backup; each is retried after a pause.")
+	failing := func() int64 {
+		if isFailing() {
+			return 1
+		}
+		return 0
+	}
+	Func(r, "backup_failing", failing, "1 while a backup is due, and the latest attempt to write it has failed.")
 }
 
 // DroppedLogLines registers a counter of the log lines that could not be written.

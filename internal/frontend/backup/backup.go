@@ -64,6 +64,10 @@ type Schedule struct {
 	lastExtra wait.Value[api.Backup]    // the cluster's newest extra backup in Dir, if any
 	failures  atomic.Int64
 
+	extraPaused wait.Value[string] // see api.BackupStatus.ExtraPaused
+	// These are true while a backup of that kind is due, and the latest attempt to write it has failed.
+	regularFails, extraFails atomic.Bool
+
 	// See space.go.
 	measured   []file                  // the backups that Usage has counted
 	unfinished atomic.Pointer[os.File] // the backup that is being written to Disk, if any
@@ -117,6 +121,10 @@ func (s *Schedule) Last() time.Time {
 // Failures returns how many attempts to write a backup have failed.
 func (s *Schedule) Failures() int64 { return s.failures.Load() }
 
+// IsFailing reports whether a backup is due, and the latest attempt to write it has failed. Unlike the growth of Failures,
+// this does not depend on the pause between attempts, which can last for hours.
+func (s *Schedule) IsFailing() bool { return s.regularFails.Load() || s.extraFails.Load() }
+
 // Status returns the result of the last check. That is at most a minute old, unless a backup is being written, or the
 // newest one is unusable.
 func (s *Schedule) Status() *api.BackupStatus {
@@ -127,6 +135,7 @@ func (s *Schedule) Status() *api.BackupStatus {
 	status.Dir = s.Dir
 	status.Local = s.local.Load()
 	status.Shortened = s.shortened.Load()
+	status.ExtraPaused = s.extraPaused.Load()
 	status.Encrypted = len(s.Recipients) > 0
 	return &status
 }
@@ -142,6 +151,9 @@ func (s *Schedule) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		watchdog.Reset(s.Every + hangTime)
 		untilDue := s.check(ctx, time.Since(started))
+		if untilDue > 0 {
+			s.regularFails.Store(false)
+		}
 		if left := max(untilDue, time.Until(pausedUntil), time.Until(s.writes.until)); left > 0 {
 			next := time.Now().Add(min(left, interval))
 			untilExtra := s.followChanges(ctx)
@@ -181,7 +193,9 @@ func (s *Schedule) stagger(ctx context.Context) {
 	if index <= 0 {
 		return
 	}
-	s.untilDue(ctx, 0) // Status shows the existing backups in the meantime
+	// In the meantime, Status shows the existing backups, and whether extra ones are paused.
+	s.untilDue(ctx, 0)
+	s.mayWriteExtras(ctx)
 
 	// The delay counts from the election of a leader, for which the first member's backup waits too.
 	_ = s.catchUp(ctx) // runOnce reports the error if it persists
@@ -457,7 +471,9 @@ func (s *Schedule) write(ctx context.Context, f file, secrets []secret.Secret) (
 		f.Name = join(s.Dir, f.baseName())
 		return f.Name
 	}
-	_, err = saveAs(ctx, temp, out, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
+	// Extra backups are frequent, so downloading them could use up a bucket's daily allowance, which restores need.
+	content := Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true, skipDownload: f.extra}
+	_, err = saveAs(ctx, temp, out, name, content)
 	if err == nil || errors.Is(err, ErrEmpty) {
 		return f, err
 	}

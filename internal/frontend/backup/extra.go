@@ -12,7 +12,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
@@ -33,12 +32,12 @@ type extras struct {
 // followChanges writes an extra backup if one is due, and returns how long to wait before the next check. It uses the
 // listing of the preceding check.
 func (s *Schedule) followChanges(ctx context.Context) time.Duration {
-	// A backup from a clock that was ahead has an unknown age, so it must not postpone the next one.
-	files := filter(s.listed, func(f file) bool { return time.Until(f.Time) < interval })
-	inDir := filter(files, file.isExtra)
-	cannotDelete := len(inDir) > len(s.Store.Table().Members)+1
-	lacksRoom := s.atLimit.Load() || s.noRoom.Load()
-	if len(files) == 0 || cannotDelete || lacksRoom || s.usesDefaultDir() { // the default directory is lost with the data
+	files := s.datedBackups()
+	if len(files) == 0 { // a regular backup is due, or the check has failed, which the status shows
+		return interval
+	}
+	if !s.mayWriteExtras(ctx) {
+		s.reportExtra(nil)
 		return interval
 	}
 
@@ -49,24 +48,30 @@ func (s *Schedule) followChanges(ctx context.Context) time.Duration {
 		s.Log.Debug("could not look for changes to back up; will retry", zap.Error(err)) // the status shows the cause
 		return interval
 	}
-	writers := s.countWriters(files)
-	if !changed || writers == 0 || data.Keys == 0 {
+	if !changed || !s.isWriter(files) || data.Keys == 0 {
+		s.reportExtra(nil)
 		return interval
 	}
 
 	// If members have written at the same time, as after a change of leader, the pause covers all their extra backups.
-	bytes := max(data.Bytes, newest.Bytes, totalBytes(inDir))
+	bytes := max(data.Bytes, newest.Bytes, totalBytes(filter(files, file.isExtra)))
+	shares := s.countShares(files)
 	attempt := s.extras.attempt
-	left := max(extraPause(writers*bytes)-time.Since(newest.Time), extraPause(writers*attempt.Bytes)-time.Since(attempt.Time))
+	left := max(extraPause(shares*bytes)-time.Since(newest.Time), extraPause(shares*attempt.Bytes)-time.Since(attempt.Time))
 	if left > 0 {
 		return left
 	}
 	err = s.writeExtra(ctx, data)
-	isExpected := ctx.Err() != nil || errors.Is(err, ErrEmpty) || errors.Is(err, errs.DiskLow) // as in reportWrite
-	if !isExpected {
-		extraTask.Report(s.Log, err, zap.String("dir", s.Dir))
+	if ctx.Err() == nil && !errors.Is(err, ErrEmpty) {
+		s.reportExtra(err)
 	}
 	return interval
+}
+
+// datedBackups returns the cluster's backups at the last check. It omits those from a clock that was ahead: their age is
+// unknown, so they must not postpone the next one.
+func (s *Schedule) datedBackups() []file {
+	return filter(s.listed, func(f file) bool { return time.Until(f.Time) < interval })
 }
 
 // extraPause returns the time between extra backups of this size. It divides a day into a whole number of pauses, because
@@ -79,21 +84,26 @@ func extraPause(bytes int64) time.Duration {
 	return max(24*time.Hour/time.Duration(perDay), interval)
 }
 
-// countWriters returns among how many members the limit is divided, or 0 if this member must not write extra backups.
-// files are the cluster's backups in Dir.
+// isWriter reports whether this member is responsible for the extra backups in Dir. files are the cluster's backups there.
 //
 // If the leader uses Dir, no other member writes there, and its successor sees when it has done so. A member with
 // another place keeps that one up to date, because nobody knows which place will outlast a loss.
-func (s *Schedule) countWriters(files []file) int64 {
-	usesDir := func(id uint64) bool { return slices.ContainsFunc(files, func(f file) bool { return f.member == id }) }
-	if leader := s.Store.Leader(); leader != s.Member && (leader == 0 || usesDir(leader)) {
-		return 0
-	}
+func (s *Schedule) isWriter(files []file) bool {
+	leader := s.Store.Leader()
+	return leader == s.Member || (leader != 0 && !hasBackupBy(files, leader))
+}
+
+// countShares returns among how many members the limit is divided. files are the cluster's backups in Dir.
+func (s *Schedule) countShares(files []file) int64 {
 	members := s.Store.Table().IDs()
-	if slices.ContainsFunc(members, func(id uint64) bool { return !usesDir(id) }) {
+	if slices.ContainsFunc(members, func(id uint64) bool { return !hasBackupBy(files, id) }) {
 		return int64(len(members))
 	}
 	return 1
+}
+
+func hasBackupBy(files []file, member uint64) bool {
+	return slices.ContainsFunc(files, func(f file) bool { return f.member == member })
 }
 
 // hasChanged reports whether a token, or a key without a lease, may have changed since a backup.

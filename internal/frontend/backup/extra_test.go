@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/history"
@@ -223,33 +224,12 @@ func TestTokenChangeDuringAnotherBackup(t *testing.T) {
 	})
 }
 
-// The default directory is lost with the data, and a full disk has no room to spare.
-func TestNoExtraBackups(t *testing.T) {
-	for name, prepare := range map[string]func(*Schedule){
-		"default directory": func(s *Schedule) {
-			s.DefaultDir = s.Dir
-			s.Disk = &fakeDisk{dirs: []string{s.Dir}}
-		},
-		"short of space": func(s *Schedule) { s.Follow(t.Context(), space.Plan{NextBackupFits: true, BackupsAtLimit: true}) },
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newChangingCluster(1, 1<<10)
-			s := c.schedule(1, t.TempDir())
-			prepare(s)
-			run(t, s, time.Minute)
-			c.do(putKey)
-			if got := run(t, s, time.Hour); len(got) != 1 {
-				t.Errorf("%s: the files are %q, want only the regular backup", name, got)
-			}
-		})
-	}
-}
-
 // A failed upload counts against the limit, and does not postpone the next regular backup.
 func TestFailedExtraBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newChangingCluster(1, 1<<10)
 		s := c.schedule(1, t.TempDir())
+		s.Log = logging.TrackFailures(s.Log)
 		run(t, s, time.Minute)
 		c.do(putKey)
 		attempts := 0
@@ -263,6 +243,16 @@ func TestFailedExtraBackups(t *testing.T) {
 		run(t, s, 35*time.Minute)
 		if attempts < 3 || attempts > 4 || time.Until(s.writes.until) > 0 {
 			t.Errorf("%d attempts in 35 minutes, want 3 or 4; regular backups pause until %v", attempts, s.writes.until)
+		}
+
+		// The failure counts during the whole pause, and ends with the next backup.
+		if !s.IsFailing() || len(logging.Failures(s.Log)) != 1 || s.Failures() != int64(attempts) {
+			t.Errorf("failing: %t, with %d failures and the problems %q", s.IsFailing(), s.Failures(), logging.Failures(s.Log))
+		}
+		s.Write = c.export
+		run(t, s, 15*time.Minute)
+		if s.IsFailing() || len(logging.Failures(s.Log)) != 0 {
+			t.Errorf("after a success, failing: %t, with the problems %q", s.IsFailing(), logging.Failures(s.Log))
 		}
 	})
 }
@@ -282,28 +272,6 @@ func TestExtraBackupGivesWayFirst(t *testing.T) {
 	}
 }
 
-func TestNewestAfterMistake(t *testing.T) {
-	dir := t.TempDir()
-	write(t, dir, named(1, "000000"), namedExtra(2, "000100"))
-	for _, row := range []struct {
-		afterMistake bool
-		to           time.Time
-		want         string
-	}{
-		{false, time.Time{}, namedExtra(2, "000100")},
-		{true, time.Time{}, named(1, "000000")},
-		{true, time.Now(), namedExtra(2, "000100")},
-	} {
-		o := Opener{To: row.to, Skipped: func(error) {}, AfterMistake: func(uint64) bool { return row.afterMistake }}
-		s, err := o.Newest(t.Context(), dir)
-		must(t, err)
-		must(t, s.Close())
-		if got := filepath.Base(s.Name); got != row.want {
-			t.Errorf("%+v: chose %s", row, got)
-		}
-	}
-}
-
 func TestExtraBackupIsReplacedWhileOpening(t *testing.T) {
 	dir := t.TempDir()
 	write(t, dir, named(1, "000000"), namedExtra(2, "000100"))
@@ -311,7 +279,11 @@ func TestExtraBackupIsReplacedWhileOpening(t *testing.T) {
 		write(t, dir, namedExtra(2, "000200"))
 		must(t, os.Remove(filepath.Join(dir, namedExtra(2, "000100"))))
 	})
-	o := Opener{AfterMistake: func(uint64) bool { replace(); return false }} // it is called after the listing
+	var o Opener
+	o.RestoresInto = func(uint64) (bool, error) { // it is called after the listing
+		replace()
+		return false, nil
+	}
 	s, err := o.Newest(t.Context(), dir)
 	must(t, err)
 	must(t, s.Close())

@@ -89,7 +89,7 @@ func TestNewest(t *testing.T) {
 			}
 		}
 		o := Opener{Identities: []age.Identity{id}, Cluster: c.cluster, Skipped: func(error) { skipped++ }}
-		o.AfterMistake = func(uint64) bool { return true }
+		o.RestoresInto = func(uint64) (bool, error) { return true, nil }
 		s, err := o.Newest(t.Context(), dir)
 		got := fmt.Sprint(err)
 		if err == nil {
@@ -207,8 +207,8 @@ func TestBackupThatDiffersIsRejected(t *testing.T) {
 	must(t, err)
 	for written, want := range map[string]error{"stored": nil, "written": errDiffers} {
 		sum := sha256.Sum256([]byte(written))
-		if err := readBack(t.Context(), f, filepath.Join(dir, "backup"), sum[:]); !errors.Is(err, want) {
-			t.Errorf("after writing %q, readBack returned %v, want %v", written, err, want)
+		if err := (Content{}).store(t.Context(), f, filepath.Join(dir, "backup"), sum[:]); !errors.Is(err, want) {
+			t.Errorf("after writing %q, store returned %v, want %v", written, err, want)
 		}
 	}
 }

@@ -104,6 +104,19 @@ func upload(ctx context.Context, name string, f *io.SectionReader, sum []byte) e
 	})
 }
 
+// checkSize returns an error unless an object exists and has this size.
+func checkSize(ctx context.Context, name string, size int64) error {
+	var info minio.ObjectInfo
+	err := s3(ctx, "check", name, func(ctx context.Context, c *minio.Client, bucket, key string) (err error) {
+		info, err = c.StatObject(ctx, bucket, key, minio.StatObjectOptions{})
+		return err
+	})
+	if err == nil && info.Size != size {
+		return fmt.Errorf("%s %w", name, errDiffers)
+	}
+	return err
+}
+
 // download copies an object to w, and returns the checksum in its metadata. That is nil if the server does not keep
 // metadata, or if the object was copied by a tool that does not.
 func download(ctx context.Context, name string, w io.Writer) (sum []byte, err error) {

@@ -33,6 +33,8 @@ type fakeS3 struct {
 		sync.Mutex
 		objects  map[string]fakeObject // by name in bucketDir
 		requests []string              // method, path and access key
+		locked   bool                  // deletions are refused
+		loses    int                   // how many bytes of each upload are not stored
 	}
 }
 
@@ -93,9 +95,11 @@ func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		f.serveList(w, r.FormValue("prefix"))
 	case r.Method == http.MethodPut:
 		content, _ := io.ReadAll(r.Body) // the client compares what was stored
-		f.mu.objects[name] = fakeObject{content: string(content)}
+		f.mu.objects[name] = fakeObject{content: string(content[f.mu.loses:])}
 	case !exists:
 		refuse(http.StatusNotFound, "NoSuchKey")
+	case r.Method == http.MethodDelete && f.mu.locked:
+		refuse(http.StatusForbidden, "AccessDenied")
 	case r.Method == http.MethodDelete:
 		delete(f.mu.objects, name)
 		w.WriteHeader(http.StatusNoContent)
@@ -137,6 +141,18 @@ func (f *fakeS3) put(name string, object fakeObject) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.mu.objects[name] = object
+}
+
+func (f *fakeS3) setLocked(locked bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.locked = locked
+}
+
+func (f *fakeS3) loseBytes(n int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.loses = n
 }
 
 func (f *fakeS3) has(name string) bool {

@@ -40,7 +40,6 @@ var extraTask = task{
 	Name:    "extra backup",
 	Message: "could not back up the latest changes; will retry",
 	Hint:    writeTask.Hint,
-	Expiry:  5 * interval, // another member may take over
 }
 
 var listTask = task{
@@ -58,7 +57,7 @@ var verifyTask = task{
 
 var pruneTask = task{
 	Name:    "backup deletion",
-	Message: "could not delete an old backup; will retry after the next backup",
+	Message: "could not delete an old backup; will retry",
 	Hint:    "check that the member may delete files in --backup-dir",
 }
 
@@ -80,11 +79,13 @@ const hangTime = time.Hour
 
 var errHung = errors.New("the disk or the bucket is not responding")
 
-// reportWrite records the result of an attempt to write a backup.
+// reportWrite records the result of an attempt to write a regular backup.
 func (s *Schedule) reportWrite(ctx context.Context, err error) {
-	switch {
-	case ctx.Err() != nil: // the member is stopping
+	if ctx.Err() != nil { // the member is stopping
 		return
+	}
+	s.regularFails.Store(err != nil && !errors.Is(err, ErrEmpty))
+	switch {
 	case errors.Is(err, ErrEmpty):
 		err = nil
 	case errors.Is(err, errs.DiskLow): // leaving space for the data is not a fault, so the status shows it only as advice
@@ -98,4 +99,14 @@ func (s *Schedule) reportWrite(ctx context.Context, err error) {
 		s.shortened.Store(false)
 	}
 	writeTask.Report(s.Log, err, zap.String("dir", s.Dir))
+}
+
+// reportExtra records the result of an attempt to write an extra backup. A nil err can also mean that this member no
+// longer needs to write it.
+func (s *Schedule) reportExtra(err error) {
+	if err != nil {
+		s.failures.Add(1)
+	}
+	s.extraFails.Store(err != nil)
+	extraTask.Report(s.Log, err, zap.String("dir", s.Dir))
 }
