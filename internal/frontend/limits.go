@@ -29,3 +29,11 @@ func NewLimits(cfg *config.Config, maxConns int, refusals *metrics.Refusals, log
 		SlowLog:        NewSlowLog(log, cfg.TickInterval),
 	}
 }
+
+// LargestResult is Limits.MaxResult for a member with plenty of memory.
+const LargestResult = 256 << 20
+
+// MaxResult returns how many bytes one read of either API may need for its response. A read whose size depends on the
+// data must be streamed, or divided into pages, or fail above this limit. Memory.Responses is a sixteenth of the
+// member's memory, so the result fits in the 15% that space.Memory leaves for requests.
+func (l *Limits) MaxResult() int64 { return min(LargestResult, l.Memory.Responses.Limit*9/4) }

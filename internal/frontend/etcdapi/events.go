@@ -19,7 +19,7 @@ type eventMessage struct {
 	events iter.Seq[*history.Event]
 	cache  *eventCache // Nil for events from the history, which other watches are unlikely to need.
 
-	maxMemory     int64 // Above this, events are sent in fragments even if the client has not asked for that.
+	maxMemory     int64 // Above this, events are divided even if the client has not asked for that.
 	isJSON        bool
 	splits        bool       // The events may be divided.
 	fragmentBytes int        // The size at which a fragment ends.
@@ -36,8 +36,8 @@ type fragment struct {
 	size        int // tight upper bound on the encoded size of these events
 }
 
-// load sets the events, and divides them into fragments. Unless the client accepts several, there is at most one,
-// except for a revision that would not fit in memory. etcd's Go client joins fragments in any case.
+// load sets the events, and divides them into fragments. Unless the client has asked for several, there is at most one,
+// except for a revision that would not fit in memory; see watchStream.deliver.
 func (m *eventMessage) load(w *oneWatch, events iter.Seq[*history.Event], cache *eventCache) {
 	m.WatchId = w.id
 	m.watch = w

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -60,11 +61,36 @@ func TestTooLargeRevisionIsFragmented(t *testing.T) {
 	n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(2 << 20) })
 	n.Apply(putsOf(keys, valueBytes))
 
-	c := n.dial(t, clientv3.Config{MaxCallRecvMsgSize: int(n.server.maxCopy())})
+	c := n.dial(t, clientv3.Config{MaxCallRecvMsgSize: int(n.server.limits.MaxResult())})
 	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
 	defer cancel()
 	r := <-c.Watch(ctx, "0", clientv3.WithFromKey(), clientv3.WithRev(2))
 	if len(r.Events) != keys {
 		t.Errorf("the client has joined %d events, with the error %v; want %d", len(r.Events), r.Err(), keys)
+	}
+}
+
+// Another client would take a fragment for a whole revision. It gets fragments only if it has asked for them. Otherwise
+// its watch ends as compacted, both in a replay and for a new change, and can continue after that revision.
+func TestTooLargeRevisionEndsOtherWatches(t *testing.T) {
+	const keys, valueBytes = 100, 100_000
+	n := newTestNode()
+	n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(2 << 20) })
+	watch := func(options string) *steppedWatch {
+		w := n.steppedWatch(directCall(t), t)
+		w.open(`key: "0" range_end: "z" ` + options)
+		return w
+	}
+	live := watch("")
+	live.want("0@1 created")
+	n.Apply(putsOf(keys, valueBytes))
+	n.put(t, "k", "v")
+
+	const compacted = `0@2 canceled 3 "etcdserver: mvcc: required revision has been compacted"`
+	live.want(compacted)
+	watch("start_revision: 2").want("0@3 created", compacted)
+	watch("start_revision: 3").want("0@3 created", "0@3 put k=v:3")
+	if got := strings.Count(watch("start_revision: 2 fragment: true").drain(), "put "); got != keys+1 {
+		t.Errorf("a watch that has asked for fragments got %d events, want %d", got, keys+1)
 	}
 }

@@ -40,7 +40,7 @@ func TestHugeResponseDelaysNobody(t *testing.T) {
 
 			options := []grpc.DialOption{grpc.WithStaticStreamWindowSize(64 << 10)}
 			conn := n.dial(t, clientv3.Config{DialOptions: options}).ActiveConnection()
-			slow, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, path, grpc.MaxCallRecvMsgSize(maxResponse))
+			slow, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, path, grpc.MaxCallRecvMsgSize(frontend.LargestResult))
 			if err != nil {
 				t.Fatal(err)
 			}

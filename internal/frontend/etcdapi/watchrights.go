@@ -62,7 +62,7 @@ func (ws *watchStream) checkRead(span record.Span) error {
 			return err
 		}
 		if _, outage := ws.s.node.Unavailable(); outage != nil && !ws.c.MayRead(span) {
-			return errs.Forbidden
+			return ws.c.MissingRightToRead(span)
 		}
 		if err := wait.Sleep(ws.ctx, overloadPause); err != nil {
 			return err
@@ -75,6 +75,7 @@ func (ws *watchStream) checkRead(span record.Span) error {
 func (ws *watchStream) endIfForbidden(w *oneWatch, rights *kv.Rights) bool {
 	forbidden := !rights.AllowsReading(w.filter.Spans)
 	if forbidden {
+		ws.s.logIfDenied(ws.ctx, ws.c.MissingRightToRead(w.filter.Spans...))
 		ws.end(w, &pb.WatchResponse{Header: ws.s.header(0), CancelReason: rpctypes.ErrGRPCPermissionDenied.Error()})
 	}
 	return forbidden
