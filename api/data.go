@@ -110,6 +110,9 @@ type List struct {
 	Next     string   `json:"next,omitempty"` // cursor for after=; absent on the last page
 
 	PrefixesB64 [][]byte `json:"prefixes_b64,omitempty"`
+
+	// ClusterID is the value of [ClusterHeader], which the Go client copies here. It is empty if there was none.
+	ClusterID string `json:"-"`
 }
 
 // Trailer is the last line of an export.
@@ -212,6 +215,9 @@ type Change struct {
 	// those up to CompactRevision. Start over with initial=true.
 	Compacted       bool  `json:"compacted,omitempty"`
 	CompactRevision int64 `json:"compact_revision,omitempty"`
+
+	// ClusterID is the cluster to which Revision belongs, as in [List].
+	ClusterID string `json:"-"`
 }
 
 // Event is one change of one key.

@@ -8,6 +8,9 @@ import (
 // ProblemType is the media type of an [Error] (RFC 9457, section 3).
 const ProblemType = "application/problem+json"
 
+// OnlyTLS is the start of the plain text with which a port that requires HTTPS rejects an HTTP request.
+const OnlyTLS = "This port takes https only."
+
 // Error is the body of every error response: problem details (RFC 9457) with additional fields.
 // Programs should look at Code, and at Outcome before a retry.
 type Error struct {

@@ -3,13 +3,12 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"net/http"
 	"strconv"
 	"time"
-	"unicode/utf8"
 
-	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
@@ -41,7 +40,8 @@ func (c *Call) grantLease() error {
 		return err
 	}
 	c.w.Header()["Location"] = []string{"/v1/leases/" + strconv.FormatInt(res.Lease.ID, 10)}
-	return c.writeJSON(http.StatusCreated, apiLease(&replica.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
+	c.writeLease(http.StatusCreated, &replica.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL})
+	return nil
 }
 
 func (c *Call) getLease() error {
@@ -66,7 +66,8 @@ func (c *Call) getLease() error {
 	if err := c.coverResponse(keysBytes(info.Keys)); err != nil {
 		return err
 	}
-	return c.writeJSON(http.StatusOK, apiLease(&info))
+	c.writeLease(http.StatusOK, &info)
+	return nil
 }
 
 func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (replica.LeaseInfo, error) {
@@ -102,25 +103,30 @@ func (c *Call) listLeases() error {
 		return err
 	}
 
-	list := api.LeaseList{Leases: make([]api.Lease, len(page))}
 	var held int64
 	for i := range page {
-		list.Leases[i] = apiLease(&page[i])
-		held += keysBytes(page[i].Keys)
+		held += listedBytes + keysBytes(page[i].Keys)
 	}
 	if err := c.coverResponse(held); err != nil {
 		return err
 	}
+
+	p := c.startPieces(headerJSON) // for an api.LeaseList
+	defer p.done()
+	p.buf = append(p.buf, `{"leases":[`...)
+	p.elements(len(page), func(i int) { p.lease(&page[i]) })
+	p.buf = append(p.buf, ']')
 	if more {
-		list.Next = strconv.FormatInt(page[len(page)-1].ID, 10)
+		p.buf = fmt.Appendf(p.buf, `,"next":"%d"`, page[len(page)-1].ID)
 	}
-	return c.writeJSON(http.StatusOK, list)
+	p.buf = append(p.buf, '}', '\n')
+	return nil
 }
 
-// keysBytes estimates the size of the keys as JSON.
+// keysBytes returns the memory that a response keeps for the keys of a lease.
 func keysBytes(keys []string) (n int64) {
 	for _, key := range keys {
-		n += 2 * int64(len(key))
+		n += int64(len(key)) + listedBytes/8
 	}
 	return n
 }
@@ -151,7 +157,8 @@ func (c *Call) keepLeaseAlive() error {
 	if err == nil && c.reserveResponse(keysBytes(now.Keys), false) == nil {
 		info.Keys = c.req.Readable(now.Keys)
 	}
-	return c.writeJSON(http.StatusOK, apiLease(&info))
+	c.writeLease(http.StatusOK, &info)
+	return nil
 }
 
 func (c *Call) revokeLease() error {
@@ -167,20 +174,19 @@ func (c *Call) revokeLease() error {
 	return nil
 }
 
-func apiLease(l *replica.LeaseInfo) api.Lease {
-	a := api.Lease{
-		ID:        l.ID,
-		TTL:       l.TTL.String(),
-		Remaining: l.Remaining.String(),
-		Keys:      []string{},
-		KeyCount:  l.Lease.Keys,
-	}
-	for _, key := range l.Keys {
-		if utf8.ValidString(key) {
-			a.Keys = append(a.Keys, key)
-		} else {
-			a.KeysB64 = append(a.KeysB64, []byte(key))
-		}
-	}
-	return a
+func (c *Call) writeLease(status int, l *replica.LeaseInfo) {
+	p := c.startPieces(headerJSON)
+	p.status = status
+	p.lease(l)
+	p.buf = append(p.buf, '\n')
+	p.done()
+}
+
+// lease appends an api.Lease one key at a time, because etcd's API accepts keys of a megabyte.
+func (p *pieces) lease(l *replica.LeaseInfo) {
+	p.buf = fmt.Appendf(p.buf, `{"id":"%d","ttl":"%v","remaining":"%v","keys":`, l.ID, l.TTL, l.Remaining)
+	p.textNames(l.Keys)
+	p.buf = fmt.Appendf(p.buf, `,"key_count":%d`, l.Lease.Keys)
+	p.binaryNames("keys_b64", l.Keys)
+	p.buf = append(p.buf, '}')
 }

@@ -28,6 +28,7 @@ func (c *Call) checkOrigin() error {
 
 	h := c.w.Header()
 	h["Access-Control-Allow-Origin"] = origin // without Allow-Credentials, so browsers send no client certificate
+	h["Access-Control-Expose-Headers"] = []string{api.ClusterHeader}
 	if c.r.Method == http.MethodOptions {
 		h["Access-Control-Allow-Methods"] = []string{"GET, PUT, POST, DELETE"}
 		h["Access-Control-Allow-Headers"] = []string{"Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Prefer"}

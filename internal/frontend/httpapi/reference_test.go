@@ -41,6 +41,8 @@ func newReferenceAPI(t testing.TB, l frontend.Limits) (*testAPI, *referenceBacke
 	return newTestAPIOver(b, b.fake, l), b
 }
 
+func (b *referenceBackend) Raft() (cluster, term uint64) { return b.fake.Raft() }
+
 func (b *referenceBackend) Backups() frontend.Backups { return b.fake.backups }
 
 // do applies commands as one batch, without HTTP.
