@@ -35,8 +35,10 @@ func TestSecretRotation(t *testing.T) {
 	var current atomic.Value // the secret of the member
 	member := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"7"`)
+		w.Header().Set("Kv-Revision", "7")
 		if r.Header.Get("Authorization") != "Bearer "+current.Load().(secret.Secret).Token() {
 			w.WriteHeader(http.StatusUnauthorized)
+			fmt.Fprint(w, `{"status":401,"code":"unauthenticated","outcome":"not_applied"}`)
 		}
 	}))
 	member.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {

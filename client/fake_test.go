@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -123,8 +124,9 @@ func responds(status int, body string) member {
 	}
 }
 
-// failsWith returns a member that responds with an error.
+// failsWith returns a member that responds with an error. The default outcome is api.OutcomeNotApplied.
 func failsWith(code api.Code, outcome api.Outcome) member {
+	outcome = cmp.Or(outcome, api.OutcomeNotApplied)
 	body := fmt.Sprintf(`{"title":"No","status":%d,"code":%q,"outcome":%q}`, code.Status(), code, outcome)
 	return responds(code.Status(), body)
 }
@@ -180,6 +182,11 @@ func streams(ends bool, lines []string) member {
 			}
 			w.CloseWithError(context.Cause(req.Context()))
 		}()
-		return &http.Response{StatusCode: 200, Body: r, Header: http.Header{"Kv-Revision": {"7"}}}, nil
+		return success(r), nil
 	}
+}
+
+// success returns a member's response to a request for keys.
+func success(body io.ReadCloser) *http.Response {
+	return &http.Response{StatusCode: 200, Body: body, Header: http.Header{"Kv-Revision": {"7"}}}
 }

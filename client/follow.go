@@ -26,9 +26,10 @@ const (
 //
 //	for config, err := range c.Follow(ctx, client.Range{Prefix: "config/"}) {
 //
-// Follow reads the range once, and again only if it has missed changes that are no longer available. Each list is a
-// copy that belongs to the caller; [Client.Watch] avoids this cost, and shows which keys have changed. Entries have no
-// Expires, because renewing a lease is not a change. A loop can be left at any time; no goroutine remains.
+// Follow reads the range once, and again only if it has missed changes that are no longer available, or if another
+// cluster responds. Each list is a copy that belongs to the caller; [Client.Watch] avoids this cost, and shows which
+// keys have changed. Entries have no Expires, because renewing a lease is not a change. A loop can be left at any time;
+// no goroutine remains.
 func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, error] {
 	return func(yield func(api.List, error) bool) {
 		var reader sync.WaitGroup
@@ -44,17 +45,20 @@ func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, err
 		})
 
 		before := c.written.Load() // the latest write before the loop body
-		after := before
+		after := position{revision: before}
 		for range local.changed {
-			if after > before {
+			if after.revision > before {
 				c.awaitWrites(ctx, keys, &local, after)
 			}
 			list, isNew := local.take()
+			if isNew {
+				after.cluster = list.ClusterID
+			}
 			before = c.written.Load()
 			if isNew && ctx.Err() == nil && !yield(list, nil) {
 				return
 			}
-			after = c.written.Load()
+			after.revision = c.written.Load()
 		}
 		yield(api.List{}, failure)
 	}
@@ -71,21 +75,22 @@ func (c *Client) noteWrite(h http.Header) {
 	}
 }
 
-// awaitWrites waits until a mirror has all changes up to a revision. A loop body that saw only some of its own writes
-// would make the others again.
-func (c *Client) awaitWrites(ctx context.Context, keys Range, m *mirror, written int64) {
+// awaitWrites waits until a mirror has all changes up to a write, or follows another cluster. A loop body that saw only
+// some of its own writes would make the others again.
+func (c *Client) awaitWrites(ctx context.Context, keys Range, m *mirror, written position) {
 	if m.await(written, time.After(echoDelay)) {
 		return
 	}
 
 	// Either the mirror's watch is slow, or the write was outside the range. A second watch finds out which. If that
 	// fails, the mirror's watch reports any error that lasts.
-	needed := m.revision()
-	for change, err := range c.Watch(ctx, keys, &WatchOptions{Initial: true, From: needed + 1, Progress: minProgress}) {
+	needed := m.position()
+	o := WatchOptions{Initial: true, From: needed.revision + 1, ClusterID: needed.cluster, Progress: minProgress}
+	for change, err := range c.Watch(ctx, keys, &o) {
 		if err == nil && !change.Initial && len(change.Events) > 0 {
-			needed = change.Revision
+			needed.revision = change.Revision
 		}
-		if change.Revision >= written {
+		if positionOf(&change).hasPassed(written) {
 			break
 		}
 	}
@@ -98,13 +103,16 @@ func (c *Client) awaitWrites(ctx context.Context, keys Range, m *mirror, written
 // wait for these, and would compete with exports and undos.
 func (c *Client) updateMirror(ctx context.Context, keys Range, m *mirror) error {
 	o := WatchOptions{Initial: true} // with From, the watch sends all keys only after a gap
-	list, err := readPages(keys, &ListOptions{}, func(query string, page *api.List) error {
-		return c.keepReadingPage(ctx, query, page)
-	})
+	written := c.written.Load()
+	list, err := readPages(keys, &ListOptions{}, func(r request) error { return c.keepReadingPage(ctx, r) })
 	switch {
 	case err == nil:
-		m.replace(list.Revision, list.Items)
+		if written > list.Revision { // that write went to another cluster, and would hide the writes to this one
+			c.written.CompareAndSwap(written, 0)
+		}
+		m.replace(position{list.ClusterID, list.Revision}, list.Items)
 		o.From = list.Revision + 1
+		o.ClusterID = list.ClusterID
 	case !errors.Is(err, api.CodeRevisionCompacted): // a gap between two pages leaves the start to the watch
 		return err
 	}
@@ -121,20 +129,20 @@ func (c *Client) updateMirror(ctx context.Context, keys Range, m *mirror) error 
 		for i, e := range change.Events {
 			items[i] = e.Entry
 		}
-		m.replace(change.Revision, items)
+		m.replace(positionOf(&change), items)
 	}
 	return nil // a watch ends only with an error
 }
 
 // keepReadingPage requests a page of a list until that succeeds or fails permanently, or ctx ends. The pause grows with
 // each response that breaks off, because the member has to send the page again.
-func (c *Client) keepReadingPage(ctx context.Context, query string, page *api.List) error {
+func (c *Client) keepReadingPage(ctx context.Context, page request) error {
 	pause := minRetryDelay
 	for {
-		r := request{method: http.MethodGet, path: "/v1/kv", query: query, repeatable: true}
+		r := page
 		r.readResponse = func(h http.Header, body io.Reader) error {
 			r.final = true
-			return decode(page)(h, body)
+			return page.readResponse(h, body)
 		}
 		err := c.send(ctx, &r)
 		if ctx.Err() != nil || !IsTemporary(err) {

@@ -119,7 +119,7 @@ func TestFollowIncludesOwnWrites(t *testing.T) {
 						<-req.Context().Done()
 						w.Close()
 					}()
-					return &http.Response{StatusCode: 200, Body: r}, nil
+					return success(r), nil
 				}
 				watches := then(first, c.second)
 				cl, f := newFake(t, func(req *http.Request) (*http.Response, error) {
@@ -167,7 +167,7 @@ func TestFollowEndsWithContext(t *testing.T) {
 func TestInterruptedLists(t *testing.T) {
 	breaksOff := func(*http.Request) (*http.Response, error) {
 		body := io.MultiReader(strings.NewReader(`{"revision":8,"items":[`), iotest.ErrReader(io.ErrUnexpectedEOF))
-		return &http.Response{StatusCode: 200, Body: io.NopCloser(body)}, nil
+		return success(io.NopCloser(body)), nil
 	}
 	for name, m := range map[string]member{
 		"the first page":  breaksOff,
@@ -288,7 +288,7 @@ func (s *modelStore) respond(req *http.Request) (*http.Response, error) {
 	}
 	r, w := io.Pipe()
 	go s.stream(req.Context(), w, unsent, next, s.mu.broken)
-	return &http.Response{StatusCode: 200, Body: r}, nil
+	return success(r), nil
 }
 
 // stream sends the unsent changes, and then those from the revision next, until the streams are ended again.
@@ -371,7 +371,7 @@ func TestFollowMatchesModel(t *testing.T) {
 // such a key to go.
 func TestMirrorForgetsDeletedKeys(t *testing.T) {
 	var m mirror
-	m.replace(1, nil)
+	m.replace(position{revision: 1}, nil)
 	m.take()
 	for i := range 1000 {
 		e := api.Entry{Key: strconv.Itoa(i)}
@@ -418,7 +418,7 @@ func BenchmarkMirrorLargeChange(b *testing.B) {
 	}
 	for b.Loop() {
 		var m mirror
-		m.replace(1, entries)
+		m.replace(position{revision: 1}, entries)
 		m.apply(change)
 		m.take()
 	}

@@ -20,7 +20,7 @@ type mirror struct {
 
 	mu struct {
 		sync.Mutex
-		revision int64
+		position position
 		isNew    bool   // there were changes since the last take, even if they cancel each other
 		items    []item // sorted by key
 		// pending has the changes that would move other items: deletes of keys in items, and puts of other keys. So a
@@ -45,7 +45,7 @@ func (it *item) key() string   { return it.keyAndValue[:it.keyBytes] }
 func (it *item) value() string { return it.keyAndValue[it.keyBytes:] }
 
 // replace sets all entries, which must be sorted.
-func (m *mirror) replace(revision int64, entries []api.Entry) {
+func (m *mirror) replace(at position, entries []api.Entry) {
 	items := make([]item, len(entries))
 	for i := range entries {
 		items[i] = newItem(&entries[i])
@@ -54,7 +54,7 @@ func (m *mirror) replace(revision int64, entries []api.Entry) {
 	defer m.mu.Unlock()
 	m.mu.items = items
 	m.mu.pending = map[string]item{}
-	m.advance(revision)
+	m.advance(at)
 }
 
 // apply records a change. The cost depends on its size, not on that of the range.
@@ -73,12 +73,12 @@ func (m *mirror) apply(change api.Change) {
 			m.mu.pending[e.Entry.Key] = newItem(&e.Entry)
 		}
 	}
-	m.advance(change.Revision)
+	m.advance(positionOf(&change))
 }
 
 // advance announces a new revision. The caller holds the lock.
-func (m *mirror) advance(revision int64) {
-	m.mu.revision = revision
+func (m *mirror) advance(to position) {
+	m.mu.position = to
 	m.mu.isNew = true
 	select {
 	case m.changed <- struct{}{}:
@@ -86,16 +86,16 @@ func (m *mirror) advance(revision int64) {
 	}
 }
 
-func (m *mirror) revision() int64 {
+func (m *mirror) position() position {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.mu.revision
+	return m.mu.position
 }
 
-// await waits until the mirror has a revision or is no longer updated, and returns false after a timeout. It receives
+// await waits until the mirror has passed a position or is no longer updated, and returns false after a timeout. It receives
 // from changed, so call take next.
-func (m *mirror) await(revision int64, timeout <-chan time.Time) bool {
-	for open := true; open && m.revision() < revision; {
+func (m *mirror) await(target position, timeout <-chan time.Time) bool {
+	for open := true; open && !m.position().hasPassed(target); {
 		select {
 		case _, open = <-m.changed:
 		case <-timeout:
@@ -118,7 +118,8 @@ func (m *mirror) take() (api.List, bool) {
 		m.mu.pending = map[string]item{}
 	}
 	entries := toEntries(m.mu.items)
-	return api.List{Revision: m.mu.revision, Count: len(entries), Items: entries, Prefixes: []string{}}, true
+	at := m.mu.position
+	return api.List{Revision: at.revision, Count: len(entries), Items: entries, Prefixes: []string{}, ClusterID: at.cluster}, true
 }
 
 // merge applies the pending changes of a mirror to its items in one pass, and returns a new slice.

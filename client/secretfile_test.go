@@ -46,8 +46,10 @@ func TestSecretFile(t *testing.T) {
 	}
 	member := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"7"`)
+		w.Header().Set("Kv-Revision", "7")
 		if r.Header.Get("Authorization") != "Bearer "+ours.Token() {
 			w.WriteHeader(http.StatusUnauthorized)
+			_, _ = io.WriteString(w, `{"status":401,"code":"unauthenticated","outcome":"not_applied"}`)
 		}
 	}))
 	member.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}

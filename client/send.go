@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -37,11 +36,9 @@ const (
 
 	minRetryDelay = 50 * time.Millisecond // after all members have failed
 	maxRetryDelay = time.Second
-
-	maxErrorBytes = 64 << 10 // how much of an error response is read
 )
 
-// Error is an error response. Its Status is 0 if there was no response.
+// Error is an error response. Its Status is 0 if no member has responded, even if a proxy has.
 type Error = api.Error
 
 // request is a request that can be sent to several members in turn.
@@ -57,6 +54,10 @@ type request struct {
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
 	maxTimeout          time.Duration // maximum time for a retryable attempt; the default is maxAttemptTimeout
 	maxPause            time.Duration // maximum time between attempts; the default is maxRetryDelay
+
+	// cluster, if set, points to the ID of the cluster that has sent the earlier parts of a list or a watch, or to "".
+	// If another cluster responds, the request fails, and the ID becomes that of the other cluster.
+	cluster *string
 
 	// readResponse reads a 2xx response. If it returns a connectionError, the request is sent to
 	// the next member.
@@ -104,6 +105,14 @@ func (r *request) set(name, value string) {
 	r.header.Set(name, value)
 }
 
+// String names the request in errors. It omits the query, unless that has the key or the name instead of the path.
+func (r *request) String() string {
+	if r.query != "" && (r.path == "/v1/kv/" || r.path == "/v1/tokens/") {
+		return r.method + " " + r.path + "?" + r.query
+	}
+	return r.method + " " + r.path
+}
+
 func (r *request) isRead() bool { return r.method == http.MethodGet || r.method == http.MethodHead }
 
 // asPost returns a read in the form that etcd's client URL requires.
@@ -139,7 +148,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 
 	pause := minRetryDelay
 	r.uncertain = false
-	var lastReply *Error // the latest error response or untrusted certificate, which is more useful than a later timeout
+	var lastReply *Error // the latest response or untrusted certificate, which is more useful than a later timeout
 	for attempts := 1; ; attempts++ {
 		r.endpoint = c.current.Load()
 		r.sentAt = time.Now()
@@ -181,7 +190,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		if e != nil && r.uncertain && !r.isDefinitive(e.Code) {
 			e.Outcome = api.OutcomeUnknown
 		}
-		if e != nil && (e.Status != 0 || e.Hint == untrustedHint) {
+		if e != nil && (e.Status != 0 || e.Hint == untrustedHint || e.Hint == foreignHint) {
 			lastReply = e
 		}
 		if stopErr != nil && lastReply != nil && lastReply != e {
@@ -190,9 +199,9 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		}
 		switch {
 		case stopErr != nil:
-			return fmt.Errorf("%s %s: %w: %w", r.method, r.path, stopErr, err)
+			return fmt.Errorf("%v: %w: %w", r, stopErr, err)
 		case !again:
-			return fmt.Errorf("%s %s: %w", r.method, r.path, err)
+			return fmt.Errorf("%v: %w", r, err)
 		}
 		r.uncertain = r.uncertain || e.Outcome == api.OutcomeUnknown
 	}
@@ -277,7 +286,7 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// connectionError wraps an error of the connection, as opposed to an error response.
+// connectionError wraps the reason why no member has responded, as opposed to a member's error response.
 type connectionError struct{ error }
 
 var errNoResponse = errors.New("timed out")
@@ -371,7 +380,8 @@ const untrustedHint = "check that the secret file, or the CA certificate, is the
 // noResponseError describes a failed connection. If ctx has ended, its cause is the reason.
 func noResponseError(ctx context.Context, endpoint string, broken connectionError) *Error {
 	err := broken.error
-	if cause := context.Cause(ctx); cause != nil {
+	_, isForeign := errors.AsType[foreignResponse](err)
+	if cause := context.Cause(ctx); cause != nil && !isForeign {
 		err = cause
 	}
 	if op, is := errors.AsType[*net.OpError](err); is && op.Op == "dial" { // its text would repeat the address
@@ -389,6 +399,8 @@ func noResponseError(ctx context.Context, endpoint string, broken connectionErro
 			"or check the member's configuration"
 	} else if isTrustError(broken) {
 		e.Hint = untrustedHint
+	} else if isForeign {
+		e.Hint = foreignHint
 	}
 	return e
 }
@@ -447,13 +459,20 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 	if resp.StatusCode == http.StatusServiceUnavailable && resp.Close {
 		transport.CloseIdleConnections() // the member wants its clients to reconnect
 	}
+	if err := c.checkCluster(r, resp); err != nil {
+		return err
+	}
 	if resp.StatusCode/100 != 2 {
-		return readError(resp, body)
+		return r.readError(resp, body)
+	}
+	content, err := r.checkSuccess(resp, body)
+	if err != nil {
+		return err
 	}
 	if !r.isRead() {
 		c.noteWrite(resp.Header)
 	}
-	return r.readResponse(resp.Header, body)
+	return r.readResponse(resp.Header, content)
 }
 
 const certificateRejected = "Client certificate missing or rejected"
@@ -474,30 +493,6 @@ func transportError(endpoint string, err error) error {
 		Outcome: api.OutcomeNotApplied,
 		Hint:    "use a valid client certificate from a CA that the members trust",
 	}
-}
-
-// readError reads a response other than 2xx. If it is not in Pontoon's format, it comes from a
-// proxy or from another server.
-func readError(resp *http.Response, body io.Reader) error {
-	text, err := io.ReadAll(io.LimitReader(body, maxErrorBytes))
-	if err != nil {
-		return err
-	}
-	var e Error
-	if json.Unmarshal(text, &e) == nil && e.Code != "" {
-		return &e
-	}
-	e = Error{
-		Title:   "HTTP " + resp.Status,
-		Detail:  string(text[:min(len(text), 200)]),
-		Status:  resp.StatusCode,
-		Outcome: api.OutcomeNotApplied,
-		Hint:    "check that the endpoint is the client port of a Pontoon member; it may still be running etcd",
-	}
-	if resp.StatusCode >= 500 {
-		e.Outcome = api.OutcomeUnknown
-	}
-	return &e
 }
 
 // timedBody calls before and after at the start and the end of each Read.

@@ -64,6 +64,7 @@ func TestIdleConnectionsAreGivenUp(t *testing.T) {
 			var failures atomic.Int32
 			arrived.Add(pooled)
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Kv-Revision", "7")
 				if r.Method == http.MethodPost {
 					old.Store(r.RemoteAddr, true)
 					arrived.Done()
@@ -138,7 +139,8 @@ func startWithTLS(t *testing.T, server *httptest.Server) *Client {
 func TestUploadOutlastsPingTimeout(t *testing.T) {
 	t.Parallel()
 	var stall sync.RWMutex
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Kv-Revision", "7")
 		stall.Lock()
 		time.Sleep(2*pingTimeout + time.Second/2) // long enough for a ping to fail
 		stall.Unlock()
@@ -163,6 +165,7 @@ func TestConfirmedWriteIsSentOnce(t *testing.T) {
 			var copies atomic.Int32
 			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				copies.Add(1)
+				w.Header().Set("Kv-Revision", "7")
 				if _, err := io.Copy(io.Discard, r.Body); err != nil {
 					t.Errorf("could not read the value: %v", err)
 				}

@@ -34,10 +34,14 @@ type WatchOptions struct {
 	// available; it then replaces everything that was returned before.
 	Initial bool
 	From    int64 // first revision to return; the default is the next one
+	// ClusterID is the cluster to which From belongs, from an earlier [api.List] or [api.Change]. The default is the
+	// cluster that responds first.
+	ClusterID string
 
 	// AllowGaps makes the watch continue if changes are no longer available, instead of returning an
 	// error. It then returns one change with Initial set, which has the current entries of all keys
-	// that were written in the meantime. It does not report which keys were deleted.
+	// that were written in the meantime, or of all keys if another cluster has responded. It does not report which keys
+	// were deleted.
 	AllowGaps bool
 
 	Also []Range // additional keys and prefixes
@@ -54,6 +58,8 @@ type WatchOptions struct {
 // available and neither Initial nor AllowGaps is set (api.CodeRevisionCompacted). The change that
 // comes with the error has only the revision after which a new watch can continue, or 0.
 //
+// Changes also count as no longer available if another cluster responds, for example because the store was rebuilt.
+//
 //	for change, err := range c.Watch(ctx, client.Range{Prefix: "app/"}, nil) {
 //
 // A loop can be left at any time; no goroutine remains. A slow loop does not block other clients.
@@ -62,12 +68,18 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 		o = &WatchOptions{}
 	}
 	return func(yield func(api.Change, error) bool) {
-		w := watch{o: o, from: o.From, yield: yield, pause: minRetryDelay}
+		w := watch{o: o, from: o.From, cluster: o.ClusterID, yield: yield, pause: minRetryDelay}
 		for {
 			r := request{method: http.MethodGet, path: "/v1/watch", query: w.query(keys).Encode(), repeatable: true}
 			r.readResponse = w.read
 			r.idleTimeout = 3 * w.progress()
+			r.cluster = &w.cluster
+			previous := w.cluster
 			err := c.send(ctx, &r)
+			if isOtherCluster(previous, w.cluster) { // none of this cluster's changes has been returned
+				w.from = 0
+				w.missing = 1
+			}
 			switch {
 			case w.stopped:
 				return
@@ -81,7 +93,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 				w.from = 0
 			case ctx.Err() == nil && (w.connected || o.Initial) && IsTemporary(err):
 			default:
-				yield(api.Change{Revision: max(w.from, w.missing, 1) - 1}, err)
+				yield(api.Change{Revision: max(w.from, w.missing, 1) - 1, ClusterID: w.cluster}, err)
 				return
 			}
 		}
@@ -93,6 +105,7 @@ type watch struct {
 	o         *WatchOptions
 	from      int64       // next revision to request, or 0 to start at the beginning
 	missing   int64       // first revision that is no longer available, or 0 if there is none
+	cluster   string      // to which these revisions belong, or "" if no member has named it
 	initial   []api.Event // received parts of an initial change
 	connected bool        // a member has responded
 	pause     time.Duration
@@ -184,6 +197,7 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		if change.Progress && w.o.Progress == 0 {
 			continue
 		}
+		change.ClusterID = w.cluster
 		if !w.yield(change, nil) {
 			w.stopped = true
 			return nil

@@ -8,11 +8,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/fakemember"
 )
 
 // A restore tells why it has restored fewer keys than the backup contains.
 func TestRestoreCountsExpiredKeys(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write([]byte(`{"put":2,"skipped":1,"revision":9}`)) // if it fails, the client reports it
 	}))
 	defer member.Close()
@@ -30,7 +32,7 @@ func TestRestoreCountsExpiredKeys(t *testing.T) {
 
 // A backup is linearizable unless --stale is set.
 func TestStaleBackup(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		revision := map[string]int{"": 9, "stale": 7}[r.URL.Query().Get("consistency")]
 		if r.URL.Path == "/v1/kv" {
 			fmt.Fprintln(w, `{"key":"k","value":"v"}`)
@@ -62,7 +64,7 @@ func scheduledBackups(t *testing.T) string {
 }
 
 func TestBackupList(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintln(w, `{"backups":[{"name":"/f","time":"2000-01-01T00:00:00Z","revision":880950,"keys":51204,"bytes":58000000}]}`)
 	}))
 	defer member.Close()

@@ -11,13 +11,15 @@ import (
 	"testing"
 
 	"filippo.io/age"
+
+	"pontoon/internal/testing/fakemember"
 )
 
 const oneKeyBackup = `{"key":"k","value":"v"}` + "\n" + `{"end":true,"items":1,"revision":7}` + "\n"
 
 // memberWithOneKey returns the URL of a member that exports oneKeyBackup.
 func memberWithOneKey(t *testing.T) string {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/whoami" {
 			io.WriteString(w, "{}")
 			return

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/client"
+	"pontoon/internal/testing/fakemember"
 )
 
 func TestOnlyListener(t *testing.T) {
@@ -115,14 +116,14 @@ func TestWindowsEncodings(t *testing.T) {
 // A watch logs in again when its token is rejected, and ends once the password is rejected too.
 func TestWatchLogsInAgain(t *testing.T) {
 	var logins atomic.Int32
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path != "/v3/auth/authenticate":
-			http.Error(w, `{"status":401,"code":"unauthenticated"}`, http.StatusUnauthorized)
+			http.Error(w, `{"status":401,"code":"unauthenticated","outcome":"not_applied"}`, http.StatusUnauthorized)
 		case logins.Add(1) == 1:
 			fmt.Fprint(w, `{"token":"expires"}`)
 		default:
-			http.Error(w, "authentication failed", http.StatusBadRequest)
+			http.Error(w, `{"code":3,"error":"authentication failed","message":"authentication failed"}`, http.StatusBadRequest)
 		}
 	}))
 	defer member.Close()

@@ -6,11 +6,13 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/fakemember"
 )
 
 func TestPutOfDash(t *testing.T) {
 	stored := make(chan string, 1)
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		value, err := io.ReadAll(r.Body)
 		if err != nil {
 			t.Error(err)

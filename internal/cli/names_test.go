@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"pontoon/api"
+	"pontoon/internal/testing/fakemember"
 )
 
 // namedSurvey returns a cluster in which member 3 is down, and member 4 has a generated name.
@@ -41,7 +42,7 @@ func TestCommandsShowNames(t *testing.T) {
 }
 
 func TestLeaderWithoutClientURL(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/leader" {
 			fmt.Fprint(w, `{"id":2}`)
 			return

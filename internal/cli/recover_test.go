@@ -28,6 +28,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/disktest"
+	"pontoon/internal/testing/fakemember"
 )
 
 // memberFiles is the data directory of member 1, in etcd's layout. No entry in its log is known to be committed.
@@ -297,7 +298,7 @@ func TestRecoverWarnsOfLearners(t *testing.T) {
 
 // A path that cannot be examined may be a device or a valid backup, so no command replaces it.
 func TestUnreadablePathIsKept(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
 	defer member.Close()
 	dir := t.TempDir()
 	_, secret, _ := runCommand(t, "secret")

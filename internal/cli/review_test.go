@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/fakemember"
 )
 
 // directory returns the arguments that select a new directory with these files as the source for p/.
@@ -149,7 +151,7 @@ func TestGuardAfterARestore(t *testing.T) {
 
 func TestMemberWithoutGuards(t *testing.T) {
 	t.Parallel()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	server := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"revision":3,"changes":[{"after":{"key":"p/a"}}]}`)
 	}))
 	defer server.Close()
@@ -234,7 +236,7 @@ func TestRollbackNeedsRightsForAllKeys(t *testing.T) {
 // A backup would bring back only the missing keys.
 func TestRollbackUsesNoBackup(t *testing.T) {
 	t.Parallel()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet {
 			t.Errorf("unexpected %s %s", r.Method, r.URL)
 		}

@@ -16,11 +16,12 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/testing/fakemember"
 )
 
 // If a lock stays taken, the command names its holder, and gives up after --wait.
 func TestLockWait(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/v1/watch":
 			<-r.Context().Done()
@@ -31,7 +32,7 @@ func TestLockWait(t *testing.T) {
 				t.Errorf("the TTL is %s", ttl)
 			}
 			w.WriteHeader(http.StatusPreconditionFailed)
-			fmt.Fprint(w, `{"code":"precondition_failed","status":412}`)
+			fmt.Fprint(w, `{"code":"precondition_failed","outcome":"not_applied","status":412}`)
 		}
 	}))
 	defer member.Close()
@@ -48,10 +49,10 @@ func TestLockWait(t *testing.T) {
 
 // The exit code shows that a lock was lost, even if the command has ended before a renewal could notice.
 func TestLockLostBeforeRenewal(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.Path, "/v1/leases/") {
 			w.WriteHeader(http.StatusNotFound)
-			fmt.Fprint(w, `{"code":"lease_not_found","status":404}`)
+			fmt.Fprint(w, `{"code":"lease_not_found","outcome":"not_applied","status":404}`)
 			return
 		}
 		fmt.Fprint(w, `{"lease":"5","mod_revision":7}`)
@@ -67,7 +68,7 @@ func TestLockLostBeforeRenewal(t *testing.T) {
 
 func TestPutUnderWithTTL(t *testing.T) {
 	requests := make(chan string, 1)
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body) // an incomplete body fails the test
 		requests <- string(body)
 		fmt.Fprint(w, `{"succeeded":true}`)

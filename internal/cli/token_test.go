@@ -7,10 +7,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/fakemember"
 )
 
 func TestWildcardInPrefix(t *testing.T) {
-	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
 	defer member.Close()
 	for command, want := range map[string]bool{
 		"create web --write web/*": true,
@@ -26,7 +28,7 @@ func TestWildcardInPrefix(t *testing.T) {
 
 func TestNamesLookDifferent(t *testing.T) {
 	t.Parallel()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	server := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{
 			"tokens":[{"name":"web"},{"name":"web ","roles":["admin "]},{"name":"w\u0435b"},{"name":"web\u200b"}],
 			"items":[{"by":"web "}]}`)

@@ -17,6 +17,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/testing/fakemember"
 )
 
 // fakeStore is a store for synctest. A request takes 10 ms, plus the time that it spends in before.
@@ -178,7 +179,7 @@ func TestEndpointsAndRetries(t *testing.T) {
 	var cluster client.Options
 	var requests [3]atomic.Int64
 	for i := range requests {
-		member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("ETag", `"1"`)
 			if requests[i].Add(1) == 2 && i == 0 { // the first measured request of the first client
 				w.WriteHeader(http.StatusServiceUnavailable)

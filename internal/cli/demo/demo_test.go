@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"pontoon/client"
+	"pontoon/internal/testing/fakemember"
 )
 
 // A counter that is older than the last acknowledged write means that this write was lost. Changes by other users are
@@ -19,7 +20,7 @@ import (
 func TestCounter(t *testing.T) {
 	var list string
 	var written []string
-	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	h := fakemember.Handler(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			fmt.Fprint(w, list)
 			return
