@@ -290,8 +290,9 @@
 
   // ---- The API.
 
-  const json = (value, status = 200) => new Response(JSON.stringify(value), {status});
-  const noContent = (headers = {}) => new Response(null, {status: 204, headers});
+  const jsonHeaders = () => ({'Content-Type': 'application/json', 'Kv-Revision': String(revision)});
+  const json = (value, status = 200) => new Response(JSON.stringify(value), {status, headers: jsonHeaders()});
+  const noContent = (headers = {}) => new Response(null, {status: 204, headers: {...jsonHeaders(), ...headers}});
 
   // refuse returns an error response. fields are added to its body.
   function refuse(status, code, detail, fields) {
@@ -436,7 +437,7 @@
   }
 
   function serveWatch(query, signal) {
-    return new Response(new ReadableStream({start: stream => startWatch(stream, query, signal)}));
+    return new Response(new ReadableStream({start: stream => startWatch(stream, query, signal)}), {headers: jsonHeaders()});
   }
 
   // startWatch writes the changes since the requested revision to a stream, and then each new change.
@@ -547,7 +548,9 @@
     if (!isAvailable() && query.get('consistency') !== 'stale') return refuse(503, 'no_leader', 'no leader is known');
     if (path === '/v1/changes') return serveChanges(query);
     if (path === '/v1/kv') return serveList(query);
-    if (path.startsWith('/v1/kv/')) return serveKey(path.slice('/v1/kv/'.length), query, method, options);
+    if (path.startsWith('/v1/kv/')) {
+ return serveKey(query.get('key') ?? path.slice('/v1/kv/'.length), query, method, options);
+}
     return serveClusterChange(path, method, options.body && JSON.parse(options.body));
   }
 

@@ -74,7 +74,7 @@ export const latestWriteRate = () => samples.at(-1)?.writesPerSecond || 0;
 // readWriteHistogram returns the latency of writes through both APIs of this member, as a map from an upper bound in
 // seconds to the number of writes that took at most that long. The map is empty if the request fails.
 async function readWriteHistogram() {
-  const metrics = await sendRequest('/metrics', {headers: {Accept: 'text/plain'}})
+  const metrics = await sendRequest('/metrics', {headers: {Accept: 'text/plain, application/problem+json'}})
     .then(response => response.text())
     .catch(() => '');
   const histogram = new Map();

@@ -42,7 +42,8 @@ const exportFolder = prefix =>
 // exportKeys saves all keys that start with the prefix, as one file that can be imported or restored.
 export async function exportKeys(prefix, fileName, includeTokens = false) {
   const file = await waitFor(`Exporting to ${fileName}…`, 'Closing this dialog cancels the export.', async signal => {
-    const options = {headers: {Accept: 'application/x-ndjson'}, signal}; // an export has no timeout
+    const headers = {Accept: 'application/x-ndjson, application/problem+json'};
+    const options = {headers, signal}; // an export has no timeout
     const response = await sendRequest(`/v1/kv?${query({prefix})}&tokens=${includeTokens}`, options);
     return response.blob();
   });

@@ -116,13 +116,8 @@ export function decodeKey(key) {
   }
 }
 
-// keyPath encodes a key for a URL. It encodes the slashes in a key such as a/../b, because browsers and curl would
-// otherwise resolve the dots.
-export function keyPath(key) {
-  const hasDotSegment = /(^|\/)\.\.?(\/|$)/.test(key);
-  const reserved = hasDotSegment ? /[^\w.~-]/g : /[^\w.~/-]/g;
-  return key.replace(reserved, character => `%${hexOf(character)}`);
-}
+// keyPath percent-encodes a key, except for its slashes.
+export const keyPath = key => key.replace(/[^\w.~/-]/g, character => `%${hexOf(character)}`);
 
 // keyOfPath is the inverse of keyPath.
 export const keyOfPath = path => path.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
@@ -134,6 +129,23 @@ export function query(options) {
     .map(([name, value]) => `${name}=${keyPath(String(value)).replaceAll('/', '%2F')}`)
     .join('&');
 }
+
+// Proxies and browsers merge repeated slashes in a path, resolve the segments . and .., and reject NUL. They leave the
+// query alone. The rule is that of FitsInPath, in api/target.go.
+const fitsInPath = key => !/^\/|\/\/|\0|(^|\/)\.\.?(\/|$)/.test(key);
+
+// target returns the path and the query of a request. name follows base, or is in the query as the given option.
+function target(base, option, name, options) {
+  const path = fitsInPath(name) ? base + keyPath(name) : base;
+  const queryString = query(fitsInPath(name) ? options : {[option]: name, ...options});
+  return queryString ? `${path}?${queryString}` : path;
+}
+
+// keyTarget returns the path and the query of a request for a key.
+export const keyTarget = (key, options = {}) => target('/v1/kv/', 'key', key, options);
+
+// tokenTarget is like keyTarget, for the token with a name.
+export const tokenTarget = name => target('/v1/tokens/', 'name', toKey(name), {});
 
 // ---- Commands that the user can copy.
 
@@ -148,9 +160,15 @@ export function curlCommand() {
   return command;
 }
 
+// keyURL returns the URL of a key as an argument of a command.
+export function keyURL(key) {
+  const url = memberURL() + keyTarget(key);
+  return fitsInPath(key) ? url : `"${url}"`; // a shell would expand the question mark
+}
+
 // curlExample returns commands that write and read a key.
 export function curlExample(key) {
-  const url = `${memberURL()}/v1/kv/${keyPath(key)}`;
+  const url = keyURL(key);
   return `${curlCommand()} -X PUT -d hello ${url}\n${curlCommand()} ${url}`;
 }
 
@@ -182,8 +200,42 @@ export const isSilent = () =>
 const requestError = (options, message, fields) =>
   Object.assign(new Error(message), fields, {isWrite: !!options?.method});
 
-function throwNoResponse(options) {
-  throw requestError(options, 'the member is not responding', {silent: true});
+// throwNoResponse throws the error for a request that no member has answered. A proxy may have sent a response instead.
+function throwNoResponse(options, response = null) {
+  const cause = response ? ` (another server has sent status ${response.status}; check the proxy)` : '';
+  throw requestError(options, `the member is not responding${cause}`, {silent: true});
+}
+
+// isMemberSuccess reports whether a successful response comes from a member. A proxy can send status 200, too.
+function isMemberSuccess(path, options, response) {
+  if (response.redirected) return false;
+  if (response.type === 'cors') return true; // a member has allowed this origin, but may not expose its headers
+  if (/^\/v1\/(kv|txn|watch|changes|undo)\b/.test(path)) return response.headers.has('Kv-Revision');
+  const returnsNothing = options.method === 'DELETE' || path === '/v1/leader';
+  if (returnsNothing) return response.status === 204;
+  const type = response.headers.get('Content-Type') ?? '';
+  return type.includes(path.startsWith('/v1/') ? 'json' : 'text/plain');
+}
+
+let clusterID; // of the cluster that this page shows
+
+// reloadIfReplaced reloads the page if its data is from another cluster than the one with this ID. It tries only once,
+// because the user may choose to stay and copy an unsaved edit.
+export function reloadIfReplaced(id) {
+  if (currentMember.isOtherCluster) return;
+  clusterID ??= id;
+  currentMember.isOtherCluster = id !== clusterID;
+  if (currentMember.isOtherCluster) location.reload();
+}
+
+// rejectOtherCluster throws if a list or a watch comes from another cluster than the data on the page.
+function rejectOtherCluster(response) {
+  const id = response.headers.get('Kv-Cluster');
+  if (!id) return;
+  reloadIfReplaced(id);
+  if (id === clusterID) return;
+  if (!response.bodyUsed) response.body.cancel(); // ends a watch
+  throw requestError({}, 'the cluster has been replaced', {status: 410});
 }
 
 // isOutcomeUnknown reports whether a failed write may have taken effect anyway.
@@ -199,12 +251,14 @@ export async function sendRequest(path, {url = currentMember.url, ...options} = 
   const settings = {signal: AbortSignal.timeout(requestTimeoutMs), cache: 'no-store', ...options, headers};
   const response = await fetch(url + path, settings).catch(() => throwNoResponse(options));
 
-  const problem = response.ok ? null : await response.json().catch(() => ({}));
-  if (response.status >= 500 && !problem.code) throwNoResponse(options); // a proxy cannot reach the member
+  const problem = response.ok ? null : await response.json().catch(() => null);
+  const isFromMember = response.ok ? isMemberSuccess(path, options, response) : problem?.code && problem.outcome;
+  if (!isFromMember) throwNoResponse(options, response);
   if (url === currentMember.url) {
     currentMember.respondedAtMs = Date.now();
     currentMember.awaitedSinceMs = 0;
   }
+  rejectOtherCluster(response);
   if (response.ok) return response;
 
   const detail = problem.detail?.replace(/^the body: /, ''); // the user has not seen the request
@@ -213,13 +267,27 @@ export async function sendRequest(path, {url = currentMember.url, ...options} = 
   throw requestError(options, message, {...problem, status: response.status});
 }
 
+// requiredFields has a field that a member's response always has, by method and path. It is for the responses that have
+// no revision, and that a proxy's JSON could otherwise pass for.
+const requiredFields = {
+  'GET /v1/status': 'peers',
+  'GET /v1/whoami': 'grants',
+  'GET /v1/members': 'members',
+  'POST /v1/members': 'id',
+  'GET /v1/tokens': 'tokens',
+  'POST /v1/tokens': 'token',
+};
+
 // getJSON is like sendRequest, but returns the response's JSON.
 export async function getJSON(path, options) {
   const response = await sendRequest(path, options);
-  return response
+  const json = await response
     .text()
     .then(parse)
     .catch(() => throwNoResponse(options));
+  const field = requiredFields[`${options?.method ?? 'GET'} ${path.split('?')[0]}`];
+  if (field && !json?.[field]) throwNoResponse(options, response);
+  return json;
 }
 
 // parse is like JSON.parse, but keeps member IDs exact. They have up to 64 bits, but a number has only 53, so longer

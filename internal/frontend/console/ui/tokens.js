@@ -1,7 +1,7 @@
 // Listing, creating and revoking tokens.
 
 import {ask, askAndSend, field, showForCopying, waitFor} from './dialog.js';
-import {el, formatDuration, formatSize, getJSON, keyText, plural, refusal, sendRequest, toKey, warning} from './lib.js';
+import {el, formatDuration, formatSize, getJSON, keyText, plural, refusal, sendRequest, toKey, tokenTarget, warning} from './lib.js';
 import {endLogin} from './login.js';
 import {parseSeconds, rights} from './rights.js';
 
@@ -109,11 +109,8 @@ async function revoke(token) {
   const content = [describeToken(token), el('p', {}, `${clients} lose access at once. This cannot be undone.`)];
   if (token.roles?.length) content.push(el('p', {}, 'This also deletes the etcd user, with its password.'));
   if (isCurrent(token)) content.push(warning('This page uses this token, so revoking it ends your login.'));
-  const response = await askAndSend('Revoke this token?', content, 'Revoke', () => {
-    const isDotSegment = token.name === '.' || token.name === '..'; // browsers remove it from a URL, even if encoded
-    if (isDotSegment) throw refusal('A browser cannot send this name. Use pontoon token delete.');
-    return sendRequest(`/v1/tokens/${encodeURIComponent(token.name)}`, /** @type {{}} */ ({method: 'DELETE'}));
-  });
+  const send = () => sendRequest(tokenTarget(token.name), /** @type {{}} */ ({method: 'DELETE'}));
+  const response = await askAndSend('Revoke this token?', content, 'Revoke', send);
   return !!response;
 }
 

@@ -13,7 +13,7 @@ import {
   getJSON,
   idempotencyHeader,
   isOutcomeUnknown,
-  keyPath,
+  keyTarget,
   keyText,
   parentsOf,
   query,
@@ -90,7 +90,7 @@ function optionsForTarget({key, prefix}, isWanted) {
 
 // optionsForKey offers each version, because an action may combine the mistake with the good write just before it.
 async function optionsForKey(key, isWanted) {
-  const history = await longRead(`/v1/kv/${keyPath(key)}?history=${maxListedVersions}`, isWanted);
+  const history = await longRead(keyTarget(key, {history: maxListedVersions}), isWanted);
   return history?.items.map(({mod_revision, version, time, deleted}) => {
     const writeKind = version === 1 ? 'created' : 'written';
     const text = `${formatTime(time)}: ${deleted ? 'deleted' : writeKind}`;
