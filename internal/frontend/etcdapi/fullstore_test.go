@@ -62,7 +62,7 @@ var fullStoreReads = []fullStoreRead{
 	{"/v1/watch", "/v1/watch?initial=true", "", false},
 	{"/v1/watch", "/v1/watch?from=2", "", false},
 	{"/v1/changes", "/v1/changes?limit=1000&leased=true", "", false},
-	{"/v1/undo", "/v1/undo?prefix=long/&revision=2", "", false},
+	{"/v1/undo", "/v1/undo?match=*&change=2-190&leased=true", "", false},
 	{"/v1/leases", "/v1/leases?limit=10000", "", false},
 	{"/v1/leases/{id}", "/v1/leases/2", "", false},
 	{"/v1/tokens", "/v1/tokens", "", false},
