@@ -11,7 +11,7 @@ SUITE    ?=
 DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
 GO_IMAGE   ?= $(shell sed -n 's/^ARG GO_IMAGE=//p' deploy/Dockerfile)
-ETCD_IMAGE ?= $(shell sed -n 's/^FROM //p' docs/docker.md)
+ETCD_IMAGE ?= $(shell sed -n 's/^FROM //p' docs/reference/docker.md)
 VERSION   = $(shell sed -n 's/^const version = "\(.*\)"/\1/p' main.go)
 
 # The name and email address of the packages' maintainer, for example: Jane Doe <jane@example.org>
@@ -63,7 +63,7 @@ helm: ## test the Kubernetes guides in the kubectl CONTEXT, with IMAGE (REPOSITO
 	@test -n '$(CONTEXT)' -a -n '$(IMAGE)' || { echo 'set CONTEXT and IMAGE, as in: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test' >&2; exit 2; }
 	go test -v -count=1 -timeout 0 -tags long -run '^TestHelm$$' ./tests/docs -helm.context '$(CONTEXT)' -helm.image '$(IMAGE)'
 
-docker: ## test docs/docker.md in your Docker engine, with the base images GO_IMAGE and ETCD_IMAGE: about 5 minutes
+docker: ## test docs/reference/docker.md in your Docker engine, with the base images GO_IMAGE and ETCD_IMAGE: about 5 minutes
 	go test -v -count=1 -timeout 0 -tags long -run '^TestDocker$$' ./tests/docs -docker.go '$(GO_IMAGE)' -docker.etcd '$(ETCD_IMAGE)'
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
@@ -94,7 +94,7 @@ release: ## build the last commit into dist/: archives, packages and checksums; 
 release-data: ## save a data directory of the last commit, which all later versions must read
 	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep $$(git rev-parse --short=8 HEAD)
 
-generate: ## update docs/*.gen.md, docs/performance.svg, and deploy/kubernetes.yaml, which needs helm
+generate: ## update docs/reference/*.gen.md, docs/reference/performance.svg, and deploy/kubernetes.yaml, which needs helm
 	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy ./internal/frontend/httpapi -update
 	@command -v helm >/dev/null || { echo 'could not update deploy/kubernetes.yaml: install helm' >&2; exit 2; }
 
@@ -107,7 +107,7 @@ module-path: ## change the module path everywhere: MODULE=example.org/pontoon
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; docs/contributing/testing.md lists the suites
 	go run -C tests/etcd . $(SUITE)
 
-compare: ## measure etcd and Pontoon, and print the figures of docs/performance.md: about 40 minutes; RUN selects tests
+compare: ## measure etcd and Pontoon, and print the figures of docs/reference/performance.md: about 40 minutes; RUN selects tests
 	go test -C tests/etcd/compare -v -timeout 0 -run '$(RUN)'
 	$(if $(RUN),,$(MAKE) compare-pauses compare-features)
 

@@ -11,10 +11,10 @@
 //	entry, err := c.Get(ctx, "app/color", nil)
 //
 // The options of a method can be nil. For requests without a method of their own, use [Client.Do]:
-// docs/api.md lists all requests, and package pontoon/api has the JSON types.
+// docs/reference/http-api.md lists all requests, and package pontoon/api has the JSON types.
 //
 // Importing this package upgrades each module that you share with the server, such as etcd's client and gRPC.
-// To keep yours, see "Keep an older etcd client" in docs/clients.md.
+// To keep yours, see "Keep an older etcd client" in docs/reference/clients.md.
 //
 // # Errors
 //

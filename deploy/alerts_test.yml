@@ -139,7 +139,7 @@ tests:
           - exp_labels: {severity: critical, job: waiting}
             exp_annotations:
               summary: waiting is a new cluster, and refuses clients until you run pontoon restore.
-              runbook_url: docs/runbook.md#a-cluster-is-waiting-for-a-restore
+              runbook_url: docs/reference/alerts.md#a-cluster-is-waiting-for-a-restore
 
   - name: Prometheus has no targets
     interval: 1m
@@ -151,4 +151,4 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No member of any cluster is responding.
-              runbook_url: docs/runbook.md#a-cluster-is-down
+              runbook_url: docs/reference/alerts.md#a-cluster-is-down

@@ -1,4 +1,4 @@
-# Generated from deploy/helm by make generate. Do not edit it here; docs/helm.md explains how to use it.
+# Generated from deploy/helm by make generate. Do not edit it here; docs/reference/helm.md explains how to use it.
 ---
 # Source: pontoon/templates/policies.yaml
 apiVersion: networking.k8s.io/v1

@@ -14,7 +14,7 @@
 // t.Fatal, its functions must be called from the goroutine that runs the test.
 //
 // Importing this package upgrades each module that you share with the server, such as etcd's client and gRPC.
-// To keep yours, see "Keep an older etcd client" in docs/clients.md.
+// To keep yours, see "Keep an older etcd client" in docs/reference/clients.md.
 package pontoontest
 
 import (

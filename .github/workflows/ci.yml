@@ -91,7 +91,7 @@ jobs:
       - run: kind load docker-image localhost/pontoon:test
       - run: make helm CONTEXT=kind-kind IMAGE=localhost/pontoon:test
 
-  docker: # follows docs/docker.md in a real engine
+  docker: # follows docs/reference/docker.md in a real engine
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04 # has Docker and Compose
     timeout-minutes: 60

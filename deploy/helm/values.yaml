@@ -1,4 +1,4 @@
-# docs/helm.md explains how to install the chart; docs/runbook.md explains how to operate the cluster.
+# docs/reference/helm.md explains how to install the chart, and how to operate the cluster.
 
 # No image has been published yet. Build deploy/Dockerfile and push the image to your registry.
 image:
@@ -17,7 +17,8 @@ fullnameOverride: ""
 # Labels for all objects except the volume claims. app.kubernetes.io/name and app.kubernetes.io/instance are reserved.
 commonLabels: {}
 
-# The number of members: 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
+# The number of members: 1, 3 or 5. Changing this value does not add or remove members; see
+# "Change the number of pods" in docs/reference/helm.md.
 members: 3
 # Confirms that the surplus members have been removed, so that "helm upgrade" can lower "members".
 membersRemoved: false
@@ -63,7 +64,7 @@ storage: # the chart cannot change these settings after installation
   size: 10Gi
   className: "" # default: the Kubernetes cluster's default storage class
 
-resources: # enough for about 300 MB of keys and values; see "Size the machines" in docs/operations.md
+resources: # enough for about 300 MB of keys and values; see "Choose the machines" in docs/deploy.md
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
 
@@ -112,11 +113,11 @@ networkPolicy:
 monitoring:
   serviceMonitor: false # creates a ServiceMonitor; needs the Prometheus Operator
   alerts: false # creates a PrometheusRule; needs the ServiceMonitor
-  runbookURL: docs/runbook.md # URL of your copy of the runbook
+  runbookURL: docs/reference/alerts.md # URL of your copy of this page, to which the alerts link
   labels: {} # labels by which Prometheus selects the ServiceMonitor and the PrometheusRule
   dashboard: false # creates a ConfigMap for Grafana's sidecar
 
-# These settings are used only to render templates/recover.yaml after the majority is lost; see the runbook.
+# These settings are used only to render templates/recover.yaml after the majority is lost.
 recover:
   member: 0 # the number of the pod whose volume is recovered
   dryRun: false

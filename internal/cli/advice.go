@@ -24,7 +24,7 @@ func (s survey) advice() (all []string) {
 	someAreDown := slices.ContainsFunc(s, func(m memberState) bool { return !m.up() && !m.hasTLSError() })
 	if someAreDown && s.outage() == "" && len(s.cutOff()) == 0 { // otherwise, the verdict names the next step
 		all = append(all, "start each member that is not responding, or check the network; "+
-			`if a member's disk is lost, see "Replace a lost machine" in docs/runbook.md`)
+			`if a member's disk is lost, see "Replace a lost machine" in docs/emergencies.md`)
 	}
 	for _, advice := range []string{s.backupAdvice(), s.historyAdvice(), s.upgradeAdvice()} {
 		if advice != "" {

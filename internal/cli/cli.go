@@ -221,10 +221,10 @@ such as PONTOON_BACKUP_DIR, or PONTOON_LISTEN_CLIENT for the console and the who
 
 If the data directory is from etcd 3.5 to 3.7 or from etcdutl snapshot restore, the member continues with its data,
 once a majority of the members run Pontoon. Run pontoon etcd check first, while etcd is still running. See
-docs/move-from-etcd.md for the steps, and docs/back-to-etcd.md for how to go back.
+docs/from-etcd.md for the steps, and docs/reference/back-to-etcd.md for how to go back.
 
 Commands such as pontoon status, history, undo and backup work at the member's client URL, with the
-flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user. See docs/etcd.md for details.
+flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user. See docs/reference/etcd-mode.md.
 
 ` + config.EtcdHelp(),
 		Example: "  pontoon etcd --listen-client-urls http://127.0.0.1:2379 --data-dir data",

@@ -34,7 +34,7 @@ Even the leader's log may be missing acknowledged writes. So stop all members, r
 --dry-run on a majority of the voters, and export from the member with the newest log: the one with the
 highest last term or, if the terms are equal, the highest last index.
 
-See docs/back-to-etcd.md for the full procedure.`,
+See docs/reference/back-to-etcd.md for the full procedure.`,
 		Example: "  pontoon etcd export --data-dir /var/lib/etcd --dry-run\n" +
 			"  pontoon etcd export --data-dir /var/lib/etcd pontoon.db",
 		DisableFlagsInUseLine: true,

@@ -60,7 +60,7 @@ func TestConsoleLinkAndUnsavedEdit(t *testing.T) {
 // The example for browsers in the API guide continues after an error response.
 func TestEventSourceExample(t *testing.T) {
 	t.Parallel()
-	example := harness.Submatches("(?s)```js\n(function follow.*?\n}\n)", harness.ReadFile(t, "../../docs/api.md"))[0]
+	example := harness.Submatches("(?s)```js\n(function follow.*?\n}\n)", harness.ReadFile(t, "../../docs/reference/http-api.md"))[0]
 	var watches atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {

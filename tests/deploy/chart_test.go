@@ -25,7 +25,7 @@ const chart = "../../deploy/helm"
 
 func TestGeneratedManifest(t *testing.T) {
 	t.Parallel()
-	const header = "# Generated from deploy/helm by make generate. Do not edit it here; docs/helm.md explains how to use it.\n"
+	const header = "# Generated from deploy/helm by make generate. Do not edit it here; docs/reference/helm.md explains how to use it.\n"
 	harness.CheckGenerated(t, "../../deploy/kubernetes.yaml", header+harness.RunTool(t, "helm", "template", "pontoon", chart))
 }
 

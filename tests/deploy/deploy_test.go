@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 // These tests run the files in deploy/, or check them with the programs that they are for.
 
-// Every alert links to the section of the runbook that names it, and the runbook names no other alerts.
+// Every alert links to the section that names it, and that page names no other alerts.
 func TestDeployAlertsAreDocumented(t *testing.T) {
 	t.Parallel()
 	linked, explained := map[string]string{}, map[string]string{}
@@ -22,10 +22,10 @@ func TestDeployAlertsAreDocumented(t *testing.T) {
 	for _, m := range rule.FindAllStringSubmatch(harness.ReadFile(t, "../../deploy/alerts.yml"), -1) {
 		linked[m[1]] = m[2]
 	}
-	for section := range strings.SplitSeq(harness.ReadFile(t, "../../docs/runbook.md"), "\n### ") {
+	for section := range strings.SplitSeq(harness.ReadFile(t, "../../docs/reference/alerts.md"), "\n## ") {
 		heading, text, _ := strings.Cut(section, "\n")
 		for _, alert := range harness.Submatches("`(Pontoon\\w+)`", text) {
-			explained[alert] = "docs/runbook.md#" + strings.ReplaceAll(strings.ToLower(heading), " ", "-")
+			explained[alert] = "docs/reference/alerts.md#" + strings.ReplaceAll(strings.ToLower(heading), " ", "-")
 		}
 	}
 	if !maps.Equal(linked, explained) || len(linked) == 0 {
@@ -38,7 +38,7 @@ func TestDeployMetrics(t *testing.T) {
 	t.Parallel()
 	has := map[string]bool{}
 	row := regexp.MustCompile("(?m)^\\| `(\\w+)` \\| (\\w+) ")
-	for _, m := range row.FindAllStringSubmatch(harness.ReadFile(t, "../../docs/metrics.gen.md"), -1) {
+	for _, m := range row.FindAllStringSubmatch(harness.ReadFile(t, "../../docs/reference/metrics.gen.md"), -1) {
 		has[m[1]], has[m[1]+"_bucket"] = m[2] != "histogram", m[2] == "histogram"
 		if (m[2] == "counter") != strings.HasSuffix(m[1], "_total") {
 			t.Errorf("%s is a %s; counters, and nothing else, end in _total", m[1], m[2])

@@ -116,7 +116,8 @@ func TestPackage(t *testing.T) {
 		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/pontoon.fish",
 		"-rw-r--r-- root/root /usr/share/zsh/vendor-completions/_pontoon",
 		"-rw-r--r-- root/root /usr/share/doc/pontoon/copyright",
-		"-rw-r--r-- root/root /usr/share/doc/pontoon/docs/runbook.md",
+		"-rw-r--r-- root/root /usr/share/doc/pontoon/docs/emergencies.md",
+		"-rw-r--r-- root/root /usr/share/doc/pontoon/docs/reference/alerts.md",
 	} {
 		found := false
 		for line := range strings.Lines(list) {

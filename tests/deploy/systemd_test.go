@@ -60,11 +60,12 @@ func (h *host) write(name, text string, mode os.FileMode) {
 	harness.Must(h.t, os.Chmod(path, mode)) // regardless of the umask
 }
 
-// addBackupDisk adds the drop-in from docs/systemd.md, and a disk that is mounted only if another unit wants it.
+// addBackupDisk adds the drop-in from docs/reference/packages.md, and a disk that is mounted only if another unit wants
+// it.
 func (h *host) addBackupDisk() {
 	const mountUnit = "[Mount]\nWhat=tmpfs\nType=tmpfs\nWhere=/mnt/backups\nOptions=mode=700,uid=%d\n"
 	h.write(unitDir+"mnt-backups.mount", fmt.Sprintf(mountUnit, memberUID), 0o644)
-	dropIn := harness.Submatches("(?s)```ini\n(.*?)```", harness.ReadFile(h.t, "../../docs/systemd.md"))[0]
+	dropIn := harness.Submatches("(?s)```ini\n(.*?)```", harness.ReadFile(h.t, "../../docs/reference/packages.md"))[0]
 	h.write(unitDir+"member.service.d/override.conf", dropIn, 0o644)
 }
 
@@ -176,7 +177,7 @@ func TestSystemdUnit(t *testing.T) {
 func TestSystemdBootsWithoutMajority(t *testing.T) {
 	t.Parallel()
 	const etcdUnit = "[Service]\nType=notify\nUser=pontoon\nEnvironmentFile=/etc/pontoon/env\nExecStart=/bin/false\n"
-	dropIn := harness.Submatches(`(?s)pontoon.conf <<'END'\n(.*?)END`, harness.ReadFile(t, "../../docs/move-from-etcd.md"))[0]
+	dropIn := harness.Submatches(`(?s)pontoon.conf <<'END'\n(.*?)END`, harness.ReadFile(t, "../../docs/from-etcd.md"))[0]
 	for _, h := range []*host{
 		newHost(t, harness.ReadFile(t, "../../deploy/pontoon.service"),
 			"PONTOON_ID=1", "PONTOON_CLUSTER=http://127.0.0.1:2380,http://127.0.0.1:2381"),

@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -23,13 +22,12 @@ import (
 
 	"pontoon/internal/testing/openapitest"
 	"pontoon/internal/testing/poll"
-	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
-// These tests run all shell blocks of docs/api.md in one shell, with a cluster of three, and compare output, status and
-// headers with the page. A proxy between curl and the members records the requests and responses, so that they can also
-// be checked against api/openapi.json.
+// These tests run all shell blocks of docs/reference/http-api.md in one shell, with a cluster of three, and compare
+// output, status and headers with the page. A proxy between curl and the members records the requests and responses, so
+// that they can also be checked against api/openapi.json.
 
 // docExchange is a request and its response, as the proxy has recorded them.
 type docExchange struct {
@@ -171,11 +169,11 @@ func (s *docShell) run(command string) (output string) {
 	return strings.TrimSpace(output)
 }
 
-// Every command in docs/api.md has the output, status and headers that the page shows, and conforms to
+// Every command in docs/reference/http-api.md has the output, status and headers that the page shows, and conforms to
 // api/openapi.json. The page has an example of every operation.
 func TestDocsCommands(t *testing.T) {
 	t.Parallel()
-	steps := docSteps(t, harness.ReadFile(t, "../../docs/api.md"), 20)
+	steps := docSteps(t, harness.ReadFile(t, "../../docs/reference/http-api.md"), 20)
 	s := harness.StartCluster(t, 3, "--listen-etcd=")
 	proxy := &docProxy{}
 	var ports []string // those of the page, each followed by the one that this test uses
@@ -192,7 +190,7 @@ func TestDocsCommands(t *testing.T) {
 	d := openapitest.Load(t)
 	operations := map[string]bool{}
 	for _, step := range steps {
-		where := fmt.Sprintf("docs/api.md:%d: %s", step.line, strings.TrimSpace(step.command))
+		where := fmt.Sprintf("docs/reference/http-api.md:%d: %s", step.line, strings.TrimSpace(step.command))
 		proxy.mu.Lock()
 		proxy.mu.lines = len(step.output)
 		proxy.mu.Unlock()
@@ -210,7 +208,7 @@ func TestDocsCommands(t *testing.T) {
 	}
 	for _, op := range d.Operations {
 		if !operations[op.OperationID] && op.Method != http.MethodHead {
-			t.Errorf("docs/api.md has no example of %s %s", op.Method, op.Path)
+			t.Errorf("docs/reference/http-api.md has no example of %s %s", op.Method, op.Path)
 		}
 	}
 }
@@ -331,29 +329,6 @@ func checkDocBody(t *testing.T, d *openapitest.Document, what, media string, sch
 	for _, text := range texts {
 		if err := d.Validate(schema, text); err != nil {
 			t.Errorf("%s: the body does not match its schema: %v\n%s", what, err, text)
-		}
-	}
-}
-
-func TestRecipes(t *testing.T)  { runPage(t, "docs/recipes.md", 15) }
-func TestUndoPage(t *testing.T) { runPage(t, "docs/undo.md", 7) }
-
-// runPage runs the shell commands of a page in one shell, with a cluster of three members.
-func runPage(t *testing.T, page string, leastSteps int) {
-	t.Parallel()
-	steps := docSteps(t, harness.ReadFile(t, "../../"+page), leastSteps)
-	s := harness.StartCluster(t, 3)
-	var addresses []string
-	for id := 1; id <= 3; id++ {
-		addresses = append(addresses, fmt.Sprintf("127.0.0.1:%d2380", id), harness.Address(s.Procs[id].URL))
-	}
-	replace := strings.NewReplacer(addresses...)
-	sh := newDocShell(t, t.TempDir())
-	sh.run("PATH=" + filepath.Dir(pontoontest.Binary(t)) + ":$PATH")
-	sh.run("export PONTOON_ENDPOINTS=" + addresses[1])
-	for _, step := range steps {
-		if got, want := sh.run(replace.Replace(step.command)), strings.Join(step.output, "\n"); !readmeMatches(got, want) {
-			t.Errorf("%s:%d: %s\nprints %q\nwant   %q", page, step.line, step.command, got, want)
 		}
 	}
 }

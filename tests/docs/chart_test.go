@@ -13,7 +13,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The table in docs/performance.md is the only source of figures. The chart is drawn from it, and the README quotes it.
+// The table in docs/reference/performance.md is the only source of figures. The chart is drawn from it, and the README
+// quotes it.
 
 // comparison is a row of that table.
 type comparison struct {
@@ -97,14 +98,14 @@ func label(x, y int, anchor, text string) string {
 }
 
 func TestGeneratedChart(t *testing.T) {
-	harness.CheckGenerated(t, "../../docs/performance.svg", drawChart(readComparisons(t, "../../docs/performance.md")))
+	harness.CheckGenerated(t, "../../docs/reference/performance.svg", drawChart(readComparisons(t, "../../docs/reference/performance.md")))
 }
 
 func TestReadmeFigures(t *testing.T) {
-	measured := readComparisons(t, "../../docs/performance.md")
+	measured := readComparisons(t, "../../docs/reference/performance.md")
 	for _, row := range readComparisons(t, "../../README.md") {
 		if !slices.Contains(measured, row) {
-			t.Errorf("the README's row %v is not in docs/performance.md", row)
+			t.Errorf("the README's row %v is not in docs/reference/performance.md", row)
 		}
 	}
 }

@@ -26,8 +26,8 @@ const fakeEngine = `
 		esac
 	}`
 
-// The function swap in docs/docker.md replaces containers only after a successful dry run. TestDocker runs it in a real
-// engine.
+// The function swap in docs/reference/docker.md replaces containers only after a successful dry run. TestDocker runs it
+// in a real engine.
 func TestComposeSwap(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "etcd", "etcdctl", "unshare", "hostname")
@@ -41,7 +41,7 @@ func TestComposeSwap(t *testing.T) {
 		etcdctl member add etcd2 --learner --peer-urls http://10.0.0.1:1
 		etcdctl snapshot save etcd.db`)
 
-	block := readmeBlocks(t, sectionText(t, "docker", "Replace etcd in a Compose file"))[1].text
+	block := readmeBlocks(t, sectionText(t, "reference/docker", "Replace etcd in a Compose file"))[1].text
 	s.do(fakeEngine + "\n" + strings.TrimSuffix(block, "swap etcd\n"))
 	const replaced = "docker compose up"
 	for _, row := range []struct{ name, change, want string }{
@@ -62,7 +62,7 @@ func TestComposeSwap(t *testing.T) {
 
 // Readers who follow a link to these steps miss the advice for zsh, which by default treats a comment as arguments.
 func TestComposeStepsHaveNoComments(t *testing.T) {
-	_, steps, _ := strings.Cut(harness.ReadFile(t, "../../docs/docker.md"), "## Replace etcd in a Compose file")
+	_, steps, _ := strings.Cut(harness.ReadFile(t, "../../docs/reference/docker.md"), "## Replace etcd in a Compose file")
 	for _, b := range readmeBlocks(t, steps) {
 		if comment := regexp.MustCompile(`(?m)(^|\s)#.*`).FindString(b.text); comment != "" {
 			t.Errorf("a block has the comment %q, want none", comment)

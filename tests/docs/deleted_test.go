@@ -12,7 +12,7 @@ import (
 
 const deletedFiles = "Recover from deleted files"
 
-// Members report deleted files and keep serving, and the runbook brings their data back.
+// Members report deleted files and keep serving, and the documented steps bring their data back.
 func TestDeletedFiles(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
@@ -45,7 +45,7 @@ func TestDeletedFiles(t *testing.T) {
 			}
 			s.do(`pontoon status || true # → Impaired…do not restart…run pontoon backup FILE now…"` + deletedFiles + `"…`)
 
-			steps := s.section("runbook", deletedFiles)
+			steps := s.section("reference/data-directory", deletedFiles)
 			s.do(steps[0] + "# → …complete: …")
 			s.do("pontoon put web/last 21")
 			s.do(steps[0])
@@ -66,7 +66,7 @@ func TestDeletedFiles(t *testing.T) {
 	}
 }
 
-// The runbook's commands clear the report about permissions, and the member can then restart.
+// The documented commands clear the report about permissions, and the member can then restart.
 func TestRepairDataDirectory(t *testing.T) {
 	t.Parallel()
 	s := newMachines(t, 3)
@@ -78,7 +78,7 @@ func TestRepairDataDirectory(t *testing.T) {
 	s.runOn(2, "chmod -R 777 /var/lib/pontoon")
 	s.Procs[2].WaitForLog("the data directory has become unusable")
 	s.do(`pontoon status || true # → Impaired…every user of this machine…"` + heading + `"…`)
-	s.runOn(2, s.section("runbook", heading)[0])
+	s.runOn(2, s.section("reference/data-directory", heading)[0])
 	s.awaitHealthy("pontoon status")
 	s.runOn(2, "systemctl restart pontoon")
 	s.awaitHealthy("pontoon status")

@@ -20,7 +20,7 @@ var (
 	dockerEtcdImage = flag.String("docker.etcd", "", "etcd's `image` for TestDocker")
 )
 
-// TestDocker runs the commands in docs/docker.md in a real engine, and checks the data after each step.
+// TestDocker runs the commands in docs/reference/docker.md in a real engine, and checks the data after each step.
 func TestDocker(t *testing.T) {
 	if *dockerGoImage == "" || *dockerEtcdImage == "" {
 		t.Skip("needs a Docker engine: run make docker")
@@ -68,7 +68,7 @@ func newEngine(t *testing.T) *engine {
 		"my-etcd", e.prefix + "-etcd",
 		"-f deploy/Dockerfile .", fmt.Sprintf("-f '%s/deploy/Dockerfile' --build-arg GO_IMAGE '%[1]s'", source),
 		"context: ..", fmt.Sprintf("args: [GO_IMAGE], context: '%s'", source),
-		harness.Submatches(`(?m)^FROM (.*)$`, harness.ReadFile(t, "../../docs/docker.md"))[0], *dockerEtcdImage,
+		harness.Submatches(`(?m)^FROM (.*)$`, harness.ReadFile(t, "../../docs/reference/docker.md"))[0], *dockerEtcdImage,
 		"--endpoints 127.0.0.1:2379 --timeout", "--endpoints 127.0.0.1:2379 --timeout", // inside a container
 		`--endpoints, "127.0.0.1:9121"`, `--endpoints, "127.0.0.1:9121"`, // likewise
 	}
@@ -119,7 +119,7 @@ func (e *engine) do(commands string) string {
 
 // blocks returns the shell blocks under a heading of the page.
 func (e *engine) blocks(heading string) (texts []string) {
-	for _, b := range readmeBlocks(e.T, sectionText(e.T, "docker", heading)) {
+	for _, b := range readmeBlocks(e.T, sectionText(e.T, "reference/docker", heading)) {
 		texts = append(texts, b.text)
 	}
 	return texts
@@ -222,7 +222,7 @@ func (e *engine) swapInComposeFile() {
 	e.do(steps[2] + "# → Healthy…")
 	e.do(etcdctl + "put b after")
 
-	steps = e.blocks("Go back to etcd")
+	steps = e.blocks("Go back to etcd with Compose")
 	e.do("token=" + harness.Submatches(`--initial-cluster-token (\S+)`, e.do(steps[0]))[0])
 	e.do(steps[1])
 	configure(*dockerEtcdImage, "/etcd-data/restored", "data:/etcd-data")

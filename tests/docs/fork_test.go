@@ -14,11 +14,12 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The diffs in docs/build-on-raft.md add a command that is replicated, checks rights and quotas, and survives a restart.
+// The diffs in docs/contributing/build-on-raft.md add a command that is replicated, checks rights and quotas, and
+// survives a restart.
 func TestBuildOnRaft(t *testing.T) {
 	t.Parallel()
 	var edits []harness.Edit
-	page := harness.ReadFile(t, "../../docs/build-on-raft.md")
+	page := harness.ReadFile(t, "../../docs/contributing/build-on-raft.md")
 	for _, diff := range regexp.MustCompile(`(?m)^--- (\S+)\n((?:(?:[ +].*|-[^-].*)\n)+)`).FindAllStringSubmatch(page, -1) {
 		side := func(signs string) string {
 			return strings.Join(harness.Submatches(`(?m)^[`+signs+`](.*\n)`, diff[2]), "")

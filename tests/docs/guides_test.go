@@ -15,8 +15,7 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests run the commands in docs/security.md, docs/operations.md, docs/etcd.md, docs/move-from-etcd.md and
-// docs/back-to-etcd.md, on the machines of machines_test.go.
+// These tests run the procedures for security, for daily operation and for etcd, on the machines of machines_test.go.
 
 // newPlaintextCluster starts three members without TLS.
 func newPlaintextCluster(t *testing.T) *machines {
@@ -62,7 +61,7 @@ func TestEnableTLS(t *testing.T) {
 			const listLocks = "plain pontoon ls $token web/http; plain pontoon ls $token web/grpc"
 			locks := s.operator.run(listLocks)
 
-			steps := s.section("security", "Enable TLS and authentication")
+			steps := s.section("reference/tls", "Enable TLS and authentication")
 			check := func() {
 				t.Helper()
 				s.do("without_token http # → " + start.withoutToken)
@@ -105,11 +104,17 @@ func TestSecurityGuide(t *testing.T) {
 	s.replace(1, 2, 3)
 	s.awaitHealthy(s.block("pontoon status"))
 	s.follow("security", "Give an application a token")
-	s.awaitHealthy(s.section("security", "Protect the peer port")[0])
+	s.awaitHealthy(s.section("reference/tls", "Protect the peer port")[0])
 
 	s.follow("security", "Turn on the audit log")
 	s.changeSettings()
-	s.follow("security", "Change the rights of a token", "Issue a client certificate", narrowLeak)
+	s.follow("security", "Change the rights of a token", "Give a person access")
+	s.do("pontoon put config/by anna --token $(cat anna.token); cp web.token old.token")
+	s.follow("security", "When somebody leaves", "Replace a token without downtime")
+	s.do("pontoon get config/by --token $(cat anna.token) || true # → …the token is unknown…")
+	s.do("pontoon get config/by --token $(cat old.token) # → anna")
+	s.follow("reference/tls", "Issue a client certificate")
+	s.follow("security", leakedToken)
 	poll.Until(t, "a line in the audit log", func() bool {
 		return strings.Contains(s.operator.run("cat 10.0.0.*/var/log/pontoon/audit.log"), "web")
 	})
@@ -118,12 +123,12 @@ func TestSecurityGuide(t *testing.T) {
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 
 	s.issueCertificates("root")
-	s.runOnEach(s.section("security", "Use your own certificates")[0])
+	s.runOnEach(s.section("reference/tls", "Use your own certificates")[0])
 	s.do("export PONTOON_SERVER_CA=own.pem; pontoon get web/greeting # → hello")
-	s.runOnEach(s.section("security", "Accept certificates from your authority")[0])
+	s.runOnEach(s.section("reference/tls", "Accept certificates from your authority")[0])
 	s.do("curl --cacert own.pem --cert member.pem --key member.key https://10.0.0.1:9121/web/greeting # → hello")
 
-	s.follow("runbook", "A certificate is expiring")
+	s.follow("reference/tls", "Renew a certificate")
 	s.do("cat renewed.pem own.pem > both.pem; install -m 0600 both.pem " + s.path(1, "etc/pontoon/own.pem"))
 	s.Procs[1].WaitForLog("new certificates are in use")
 	s.do("openssl x509 -in both.pem -noout -checkend 31536000 # → Certificate will not expire")
@@ -133,7 +138,7 @@ func TestSecurityGuide(t *testing.T) {
 // rotateSecret follows the steps for rotating the secret, and waits for all members after each one.
 func (s *machines) rotateSecret() {
 	s.T.Helper()
-	blocks := s.section("security", "Rotate the secret")
+	blocks := s.section("reference/tls", "Rotate the secret")
 	s.do(blocks[0]) // defines a function
 	for i, step := range blocks[1:] {
 		s.do(step)
@@ -175,18 +180,20 @@ func TestOperationsGuide(t *testing.T) {
 	s.awaitHealthy(s.block("pontoon status"))
 	s.run("token create web")
 
-	check := s.section("operations", "Check the cluster")[0]
+	check := s.section("operate", "Check the cluster")[0]
 	commands, _, _ := strings.Cut(check, "# →")
 	s.checkOutput(check, s.awaitHealthy(commands))
-	s.follow("operations", "Size the machines", "Handle refused clients")
-	s.follow("etcd", "Connect to a cluster that uses Pontoon's flags")
+	s.follow("reference/sizing", "Size of the data")
+	s.follow("reference/health", "Handle refused clients")
+	s.follow("operate", "Install the new release")
+	s.follow("etcd-programs", "Connect with a token")
 
-	s.runOn(2, s.section("operations", "Keep the leader near your clients")[0])
+	s.runOn(2, s.section("reference/sites", "Keep the leader near your clients")[0])
 	poll.Until(t, "member 2 to become the leader", func() bool {
 		return strings.Contains(s.operator.run("pontoon leader"), "10.0.0.2")
 	})
 
-	install, start, _ := strings.Cut(s.localPaths(254, s.section("operations", "Set up a load balancer")[0]), "\nhaproxy -f ")
+	install, start, _ := strings.Cut(s.localPaths(254, s.section("reference/proxies", "Set up a load balancer")[0]), "\nhaproxy -f ")
 	s.do(install)
 	s.startHAProxy(s.localPaths(254, harness.ReadFile(t, strings.TrimSpace(start))))
 	s.do(`curl -H "Authorization: Bearer $(cat web.token)" http://127.0.0.1:8080/web/greeting # → …hello`)
@@ -194,7 +201,7 @@ func TestOperationsGuide(t *testing.T) {
 	s.runOn(3, "systemctl stop pontoon\ncp -a /var/lib/pontoon image\nsystemctl start pontoon\n")
 	s.do("pontoon put after/image 1 --endpoints 10.0.0.3:9121")
 	s.runOn(3, "systemctl stop pontoon\nrm -r /var/lib/pontoon; mv image /var/lib/pontoon")
-	s.runOn(3, s.section("operations", "Recover from a damaged disk")[0])
+	s.runOn(3, s.section("emergencies", "Recover from a damaged disk")[0])
 	s.awaitHealthy("pontoon status")
 	s.do("pontoon get after/image --endpoints 10.0.0.3:9121 # → 1")
 }
@@ -214,7 +221,7 @@ func TestEtcdGuide(t *testing.T) {
 	s.run("go build")
 	s.do("PATH=$PWD:$PATH")
 
-	steps := s.section("etcd", "Start a member with etcd's settings")
+	steps := s.section("reference/etcd-mode", "Start a member with etcd's settings")
 	var sole *harness.Process
 	s.Hub.Do(func() {
 		sole = harness.Run(t, harness.Command(s.Dir, nil, pontoontest.Binary(t), strings.Fields(steps[0])[1:]...))
@@ -233,27 +240,27 @@ func TestEtcdGuide(t *testing.T) {
 	s.WaitReady(1, 2, 3)
 	s.awaitHealthy("pontoon status --endpoints http://10.0.0.1:2379")
 	s.do("etcdctl put greeting hello")
-	s.follow("etcd", "Run Pontoon's commands at etcd's client URL", "Save and restore a snapshot", "Monitor the members")
+	s.follow("reference/etcd-mode", "Run Pontoon's commands at etcd's client URL", "Save and restore a snapshot", "Monitor the members")
 
-	s.startHAProxy(harness.Submatches("(?s)```haproxy\n(.*?)```", harness.ReadFile(t, "../../docs/etcd.md"))[0])
+	s.startHAProxy(harness.Submatches("(?s)```haproxy\n(.*?)```", harness.ReadFile(t, "../../docs/reference/proxies.md"))[0])
 	s.do("ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl get greeting --print-value-only # → …hello")
 
-	s.runOn(3, s.section("etcd", "Replace a member")[0])
+	s.runOn(3, s.section("reference/etcd-mode", "Replace a member")[0])
 	s.awaitHealthy("pontoon status --endpoints http://10.0.0.1:2379")
 
 	s.issueCertificates("etc/etcd")
-	for _, step := range s.section("etcd", "Enable TLS between members") {
+	for _, step := range s.section("reference/etcd-mode", "Enable TLS between members") {
 		s.runOnEach(step)
 	}
 	s.do("etcdctl member list | grep -c https:// # → 3")
 
 	s.Kill(2, 3)
-	s.runOn(1, s.section("etcd", "Recover from a lost majority")[0])
-	users := s.section("etcd", "Add users and enable authentication")[0]
+	s.runOn(1, s.section("reference/etcd-mode", "Recover from a lost majority")[0])
+	users := s.section("reference/etcd-mode", "Add users and enable authentication")[0]
 	s.do(regexp.MustCompile(`user add \w+`).ReplaceAllString(users, "$0:password")) // instead of the prompt
 	s.do("etcdctl --user web:password put web/greeting hello # → …OK")
 
-	for _, step := range s.section("etcd", "Reset a lost root password") {
+	for _, step := range s.section("reference/etcd-mode", "Reset a lost root password") {
 		s.runOn(1, strings.Replace(step, "passwd root", "passwd root --interactive=false <<END\nnew\nEND", 1))
 	}
 	s.do("etcdctl --user root:new user list # → …root…")
@@ -265,7 +272,7 @@ func TestSnapshotRestoreEndsWatches(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "etcdctl", "etcdutl")
 	const heading = "Save and restore a snapshot"
-	text := sectionText(t, "etcd", heading)
+	text := sectionText(t, "reference/etcd-mode", heading)
 	for name, restore := range map[string]string{
 		"etcdutl": harness.Submatches("`(etcdutl snapshot restore [^`]*)`", text)[0] + " etcd.db --name etcd1" +
 			" --data-dir /var/lib/etcd/default --initial-cluster etcd1=http://10.0.0.1:2380" +
@@ -282,7 +289,7 @@ func TestSnapshotRestoreEndsWatches(t *testing.T) {
 			s.swap(1)
 			s.WaitReady(1)
 			s.runOn(1, "export ETCDCTL_ENDPOINTS=http://10.0.0.1:2379; etcdctl put key saved")
-			s.runOn(1, s.section("etcd", heading)[0])
+			s.runOn(1, s.section("reference/etcd-mode", heading)[0])
 			seen := harness.Submatches(`"revision":(\d+)`, s.shells[0].run("etcdctl put key lost -w json"))[0]
 
 			s.runOn(1, "systemctl stop etcd\nrm -r /var/lib/etcd/default\n"+restore+"\nsystemctl start etcd\n")
@@ -296,7 +303,7 @@ func TestSnapshotRestoreEndsWatches(t *testing.T) {
 func TestSwapGuide(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "etcd", "etcdctl", "etcdutl")
-	const page = "move-from-etcd"
+	const page = "from-etcd"
 	s := newMachines(t, 1)
 	s.run("go build")
 	s.installEtcd(1, "etcd1=http://10.0.0.1:2380")
@@ -312,7 +319,7 @@ func TestSwapGuide(t *testing.T) {
 	s.awaitBackup(1, "before")
 	s.runOn(1, s.block("ls /var/backups/pontoon-etcd"))
 
-	const back = "back-to-etcd"
+	const back = "reference/back-to-etcd"
 	s.runOn(1, s.section(back, "Stop the members")[0])
 	s.runOn(1, s.section(back, "If the swap did not finish")[0])
 	steps := s.section(back, "Export Pontoon's data")
@@ -339,7 +346,7 @@ ETCD_INITIAL_CLUSTER=%s
 `, id, cluster))
 }
 
-// swap adds the drop-in of docs/move-from-etcd.md to a machine's etcd unit, and restarts the unit.
+// swap adds the drop-in of docs/from-etcd.md to a machine's etcd unit, and restarts the unit.
 func (s *machines) swap(id int) {
 	s.T.Helper()
 	commands, _, _ := strings.Cut(s.block("pontoon.conf"), "journalctl")

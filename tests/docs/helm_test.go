@@ -24,6 +24,8 @@ var (
 	helmImage   = flag.String("helm.image", "", "the `REPOSITORY:TAG` of Pontoon's image for TestHelm")
 )
 
+const helmPage = "reference/helm"
+
 // kubernetesTimeout limits each wait for Kubernetes. It is longer than the timeouts of the guides' commands.
 const kubernetesTimeout = 11 * time.Minute
 
@@ -63,10 +65,9 @@ func TestHelm(t *testing.T) {
 // Kubernetes would stop a second member while one is down, so the guides do not update the pods of an impaired cluster.
 func TestHelmUpgradeChecksHealth(t *testing.T) {
 	t.Parallel()
-	withoutPods := []string{"Deploy with Helm", "Correct a failed installation", "Recover in Kubernetes", "Restore from a backup"}
+	withoutPods := []string{"Deploy with Helm", "Correct a failed installation", "Recover in Kubernetes", "Restore in Kubernetes"}
 	const stubs = `kubectl() { :; }; age-keygen() { :; }; helm() { echo "helm $1"; }; pontoon() { return $verdict; }` + "\n"
-	pages, err := filepath.Glob("../../docs/*.md")
-	harness.Must(t, err)
+	pages := manualPages(t)
 	checked := 0
 	for _, page := range pages {
 		for section := range strings.SplitSeq(harness.ReadFile(t, page), "\n##") {
@@ -189,21 +190,21 @@ resources: {requests: {cpu: 100m, memory: 128Mi}}
 // install first installs the chart with an image that does not exist, and then corrects the installation.
 func (r *release) install() {
 	const heading = "Deploy with Helm"
-	r.do(r.block("helm", heading, "kubectl create secret"))
-	install := strings.TrimSpace(r.block("helm", heading, "helm upgrade"))
+	r.do(r.block(helmPage, heading, "kubectl create secret"))
+	install := strings.TrimSpace(r.block(helmPage, heading, "helm upgrade"))
 	install = strings.Replace(install, "registry.example.com", "registry.invalid", 1)
 	r.do(install + " --timeout 10s && exit 1 || true")
 	r.await("kubectl get pod pontoon-1 pontoon-2 pontoon-3")
 
 	r.writeValues(3, "")
-	r.do(r.block("helm", "Correct a failed installation", "helm upgrade"))
-	r.do(r.block("helm", heading, "pontoon status"))
+	r.do(r.block(helmPage, "Correct a failed installation", "helm upgrade"))
+	r.do(r.block(helmPage, heading, "pontoon status"))
 }
 
 // applySettings applies values.yaml. It passes flags to Helm in place of --wait.
 func (r *release) applySettings(flags string) {
 	r.T.Helper()
-	r.do(strings.Replace(r.block("runbook", "Change settings", "helm upgrade"), "--wait", flags, 1))
+	r.do(strings.Replace(r.block(helmPage, "Change settings with Helm", "helm upgrade"), "--wait", flags, 1))
 }
 
 func (r *release) update() {
@@ -217,7 +218,7 @@ func (r *release) update() {
 func (r *release) replaceVolume() {
 	r.withoutFailedWrites(func() {
 		before := r.do("pontoon members | grep pontoon-3 | cut -d ' ' -f 1")
-		r.do(r.block("runbook", "Replace a volume in Kubernetes", "kubectl delete pvc"))
+		r.do(r.block(helmPage, "Replace a volume in Kubernetes", "kubectl delete pvc"))
 		r.awaitVoters(3)
 		if after := r.do("pontoon members | grep pontoon-3 | cut -d ' ' -f 1"); after == before {
 			r.T.Errorf("the member in pod 3 still has the ID %s, want a new one", after)
@@ -236,7 +237,7 @@ func (r *release) awaitVoters(n int) {
 func (r *release) recoverMember() {
 	const heading = "Recover in Kubernetes"
 	recovery := func(pod int) string {
-		return strings.Replace(r.block("runbook", heading, "keep=1"), "keep=1", fmt.Sprint("keep=", pod), 1)
+		return strings.Replace(r.block(helmPage, heading, "keep=1"), "keep=1", fmt.Sprint("keep=", pod), 1)
 	}
 	stopWriting := r.startWriting()
 	defer stopWriting() // writes fail while the members are stopped
@@ -254,12 +255,12 @@ func (r *release) recoverMember() {
 	if output := r.do(recovery(chosen)); !strings.Contains(output, "is now the only member") {
 		r.T.Fatalf("the recovery prints %q, want it to say that the member is now the only member", output)
 	}
-	r.do(r.block("runbook", heading, "kubectl delete pvc"))
+	r.do(r.block(helmPage, heading, "kubectl delete pvc"))
 	r.awaitVoters(3)
 }
 
 func (r *release) grow() {
-	add := r.block("runbook", "Add a member", "pontoon members add")
+	add := r.block("operate", "Add a member", "pontoon members add")
 	r.withoutFailedWrites(func() {
 		r.writeValues(5, "")
 		r.applySettings("")
@@ -274,7 +275,7 @@ func (r *release) grow() {
 }
 
 func (r *release) shrink() {
-	remove := r.block("runbook", "Remove a member", "pontoon members remove")
+	remove := r.block("operate", "Remove a member", "pontoon members remove")
 	r.withoutFailedWrites(func() {
 		for _, pod := range []string{"pontoon-5", "pontoon-4"} {
 			// As the guide says, the command can be refused right after an update.
@@ -288,15 +289,15 @@ func (r *release) shrink() {
 }
 
 func (r *release) rotateSecret() {
-	const heading = "Rotate the secret"
+	const heading = "Rotate the secret with Helm"
 	oldCA := r.do("cat ca.pem")
 	r.do("pontoon token > old.token")
-	r.do(r.block("helm", heading, "use_secrets"))
-	showChanges := "{ " + r.block("helm", heading, "kubectl logs") + "}"
+	r.do(r.block(helmPage, heading, "use_secrets"))
+	showChanges := "{ " + r.block(helmPage, heading, "kubectl logs") + "}"
 	r.withoutFailedWrites(func() {
 		for _, step := range []string{"old.secret new.secret", "new.secret old.secret", "use_secrets new.secret &&"} {
 			r.do(showChanges + " > seen || true")
-			r.do(r.block("security", heading, step))
+			r.do(r.block("reference/tls", "Rotate the secret", step))
 			r.await(showChanges + " | grep -vxFf seen | cut -d ' ' -f 1 | sort -u | wc -l | grep -x 3")
 			r.giveCredentials()
 		}
@@ -310,11 +311,11 @@ func (r *release) rotateSecret() {
 // revokeToken follows the steps for a leak that rotateSecret does not already cover.
 func (r *release) revokeToken() {
 	r.do("cp web.token old.token")
-	r.do(r.block("security", narrowLeak, "--new-secret"))
+	r.do(r.block("security", leakedToken, "--new-secret"))
 	r.checkRejected("old.token")
 	r.giveCredentials()
 
-	differences := sectionText(r.T, "helm", "Revoke compromised credentials")
+	differences := sectionText(r.T, helmPage, "Lock out an attacker with Helm")
 	r.do(harness.Submatches("`([^`]*pontoon ca issue[^`]*)`", differences)[0])
 	r.do("grep 'PRIVATE KEY' web.pem")
 
@@ -322,12 +323,12 @@ func (r *release) revokeToken() {
 	for _, command := range harness.Submatches("`(kubectl rollout [^`]*)`", differences) {
 		r.do(command)
 	}
-	r.do(r.block("security", wideLeak, "pontoon token delete"))
+	r.do(r.block("reference/break-in", wideLeak, "pontoon token delete"))
 	if remaining := r.do("pontoon token list"); remaining != "" {
 		r.T.Errorf("the remaining tokens are %q, want none", remaining)
 	}
 	r.checkRejected("old.token")
-	r.do(r.block("helm", "Deploy with Helm", "pontoon status"))
+	r.do(r.block(helmPage, "Deploy with Helm", "pontoon status"))
 	r.giveCredentials()
 }
 
@@ -343,8 +344,9 @@ func (r *release) checkRejected(file string) {
 // restore loads a backup into a new installation, while the client keeps trying to write. The backup is a file, because
 // the test has no bucket.
 func (r *release) restore() {
-	r.do(r.block("backups", "Write a backup now", "pontoon backup"))
-	r.writeValues(3, harness.Submatches(`(?m)^(awaitRestore: .*)$`, r.block("backups", "Store backups off-site", "helm upgrade"))[0])
+	r.do(r.block(helmPage, "Back up from a pod", "pontoon backup"))
+	settings := r.block(helmPage, "Store backups off-site with Helm", "helm upgrade")
+	r.writeValues(3, harness.Submatches(`(?m)^(awaitRestore: .*)$`, settings)[0])
 	r.do(`helm uninstall pontoon --wait --cascade foreground
 		kubectl delete pvc --all
 		kubectl delete secret pontoon
@@ -352,7 +354,7 @@ func (r *release) restore() {
 	stopWriting := r.startWriting()
 	defer stopWriting() // writes fail until the restore has finished
 
-	r.do(r.block("backups", "Restore from a backup", "helm upgrade"))
+	r.do(r.block(helmPage, "Restore in Kubernetes", "helm upgrade"))
 	if _, err := r.asClient("ls", "web/"); !strings.Contains(fmt.Sprint(err), "restore") {
 		r.T.Fatalf("before the restore, a list returns %v, want an error that names the restore", err)
 	}

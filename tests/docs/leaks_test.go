@@ -25,7 +25,10 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The headings of the two procedures in docs/security.md.
+// leakedToken is the heading of the procedure in docs/security.md.
+const leakedToken = "Revoke compromised credentials"
+
+// The headings of the two procedures in docs/reference/break-in.md.
 const (
 	narrowLeak = "Revoke an application's credentials"
 	wideLeak   = "Lock out an attacker with wider access"
@@ -268,17 +271,17 @@ func (s *machines) revoke(l leak) {
 	case l.wide:
 		s.lockOut(l)
 	case l.row != "":
-		row := harness.Submatches(`(?m)^\| `+l.row+`.*?\|(.*)$`, sectionText(s.T, "security", narrowLeak))
+		row := harness.Submatches(`(?m)^\| `+l.row+`.*?\|(.*)$`, sectionText(s.T, "reference/break-in", narrowLeak))
 		s.followAdvice(l, strings.ReplaceAll(strings.Join(row, ""), "NAME", l.owner))
 	default:
-		s.follow("security", narrowLeak)
+		s.follow("security", leakedToken)
 	}
 }
 
 // lockOut follows the numbered steps of the procedure for wider access.
 func (s *machines) lockOut(l leak) {
 	s.T.Helper()
-	text, _, _ := strings.Cut(sectionText(s.T, "security", wideLeak), "The procedure differs")
+	text, _, _ := strings.Cut(sectionText(s.T, "reference/break-in", wideLeak), "The procedure differs")
 	for number, step := range regexp.MustCompile(`(?m)^\*\*\d\. `).Split(text, -1) {
 		meetsCondition := !strings.HasPrefix(step, "If ") || (l.when != "" && strings.HasPrefix(step, l.when))
 		if number == 0 || !meetsCondition || slices.Contains(l.skips, number) {
@@ -340,7 +343,7 @@ func (s *machines) wantFailure(program, subcommand, block string) {
 // recreateTokens recreates the operator's own tokens from the saved rights.
 func (s *machines) recreateTokens(l leak) {
 	s.T.Helper()
-	steps := s.section("security", "Recreate tokens and users")
+	steps := s.section("reference/break-in", "Recreate tokens and users")
 	s.do(steps[0])
 	s.do(`grep -c -e '"name":"anonymous"' -e '"name":"alice"' tokens.ndjson || true # → 0`)
 	s.do(`sed -Ei '/"name":"(web|admin)"/!d' tokens.ndjson`)
@@ -386,11 +389,11 @@ func (s *machines) followAdvice(l leak, text string) {
 	s.T.Helper()
 	for _, step := range harness.Submatches("(\\]\\([^)]+\\)|`[^`\n]+`)", text) {
 		switch step = strings.Trim(step, "]()`"); {
-		case step == "#rotate-the-secret":
+		case step == "tls.md#rotate-the-secret":
 			s.rotateSecret()
-		case step == "#replace-your-authority":
+		case step == "tls.md#replace-your-authority":
 			s.replaceAuthority()
-		case step == "runbook.md#replace-a-lost-machine":
+		case step == "../emergencies.md#replace-a-lost-machine":
 			s.Kill(3)
 			s.replace(3)
 		case step == "#recreate-tokens-and-users":
@@ -492,7 +495,7 @@ func newEtcdMember(t *testing.T) *machines {
 // chooseAuth runs the command in the table row that mentions a situation.
 func (s *machines) chooseAuth(situation string) {
 	s.T.Helper()
-	s.do(harness.Submatches(situation+".*`(auth=[a-z]+)`", sectionText(s.T, "etcd", deleteUsers))[0])
+	s.do(harness.Submatches(situation+".*`(auth=[a-z]+)`", sectionText(s.T, "reference/break-in", deleteUsers))[0])
 }
 
 // With certificates and no users, as with kubeadm, the application keeps working.
@@ -500,7 +503,7 @@ func TestLeakWithoutUsers(t *testing.T) {
 	t.Parallel()
 	s := newEtcdMember(t)
 	s.do("etcdctl user add mallory:secret")
-	block := strings.TrimSpace(s.section("etcd", deleteUsers)[0])
+	block := strings.TrimSpace(s.section("reference/break-in", deleteUsers)[0])
 	for _, choice := range []string{"unset auth", "auth=disabled"} {
 		s.do(choice + "\n" + block + " || echo failed # → first set auth…failed")
 		s.do("app put web/greeting hello # → OK")
@@ -523,14 +526,14 @@ func TestLeakWithUsers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newEtcdMember(t)
-			users := s.section("etcd", "Add users and enable authentication")[0]
+			users := s.section("reference/etcd-mode", "Add users and enable authentication")[0]
 			s.do(regexp.MustCompile(`user add \w+`).ReplaceAllString(users, "$0:old")) // instead of the prompt
 			s.do("export ETCDCTL_USER=root ETCDCTL_PASSWORD=old; etcdctl user add -- '-root :old'; etcdctl role add spare")
 			s.do(attack)
 
 			s.do("export ETCDCTL_WRITE_OUT=json")
 			s.chooseAuth("had users")
-			block := s.section("etcd", deleteUsers)[0]
+			block := s.section("reference/break-in", deleteUsers)[0]
 			s.wantFailure("etcdctl", "user delete", block)
 			s.wantFailure("etcdctl", "role delete", block)
 			s.do(block)
@@ -539,7 +542,7 @@ func TestLeakWithUsers(t *testing.T) {
 			s.do("app put web/k v; app --user root:old put web/k v; app --user web:old put web/k v # → rejected\n" +
 				"# → rejected\n# → rejected")
 
-			steps := s.section("etcd", "Recreate users and roles")
+			steps := s.section("reference/break-in", "Recreate users and roles")
 			s.do(steps[0])
 			s.do(`app --user "web:$password" put web/greeting hello # → OK`)
 			s.do("etcdctl user delete web")

@@ -19,7 +19,7 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests run the commands in docs/systemd.md, docs/runbook.md and docs/backups.md. Each machine is a network
+// These tests run the procedures for the deployment, for backups and for emergencies. Each machine is a network
 // namespace with an address from the pages, and a directory for its files. The operator uses the hub's namespace. Shell
 // functions replace the commands that need ssh or another user, and the tests start and stop the units, as systemd
 // would.
@@ -52,11 +52,11 @@ func followRunbook(t *testing.T, lost []int) {
 	s.Procs[4].WaitForLog("pontoon members add")
 	s.run("pontoon members add https")
 	s.WaitReady(4)
-	open := harness.Submatches(`(?m)^\| (\d+) \|`, harness.ReadFile(t, "../../docs/operations.md"))
+	open := harness.Submatches(`(?m)^\| (\d+) \|`, harness.ReadFile(t, "../../docs/deploy.md"))
 	slices.Sort(open)
 	for id, p := range s.Procs {
 		if got := listeningPorts(t, p); !slices.Equal(got, open) {
-			t.Errorf("machine %d listens on ports %v, but docs/operations.md lists %v", id, got, open)
+			t.Errorf("machine %d listens on ports %v, but docs/deploy.md lists %v", id, got, open)
 		}
 		s.awaitBackup(id, "from/etcd")
 	}
@@ -80,13 +80,13 @@ func followRunbook(t *testing.T, lost []int) {
 	s.replace(1, 2, 3)
 	const read = `command curl -s --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting`
 	s.do(read + " # → Awaiting a restore…")
-	s.follow("backups", "Restore from a backup")
+	s.follow("emergencies", "Restore from a backup")
 	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
 	s.do(`etcdctl --endpoints https://10.0.0.3:2379 --cacert ca.pem --user root:$(pontoon token) get --prefix from/ ` +
 		`--print-value-only # → snapshot`)
 }
 
-// migrateFromEtcd follows docs/move-from-etcd.md. The etcd has no TLS.
+// migrateFromEtcd follows docs/reference/etcd-moves.md. The etcd has no TLS.
 func (s *machines) migrateFromEtcd() {
 	const url = "http://10.0.0.254:2379"
 	s.Hub.Do(func() {
@@ -108,25 +108,30 @@ func (s *machines) storeBackupsOffSite() {
 	s.Hub.Do(func() { bucket = harness.SpawnMinio(s.T, "10.0.0.254:9000") })
 	bucket.HTTP = s.Web
 	bucket.WaitForStatus(http.StatusOK, http.MethodGet, harness.MinioReady, "")
-	s.follow("backups", "Change the schedule or the location")
-	steps := s.section("backups", "Store backups off-site")
-	s.do(strings.Replace(steps[0], "https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8", 1))
-	s.doWithSSH(steps[1])
+	s.follow("reference/backups", "Change the schedule or the location")
+	s.follow("backups", "Create an encryption key")
+	for _, step := range s.section("backups", "In a bucket") {
+		s.do(strings.Replace(step, "https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8", 1))
+	}
+	steps := s.section("backups", "Apply the backup settings")
+	s.doWithSSH(steps[0])
 	for id := 1; id <= 3; id++ { // a late first backup could miss the keys that useBackups deletes temporarily
 		poll.Within(s.T, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[id].Logged("backup written") })
 	}
-	s.do(steps[2])
-	s.follow("backups", "Archive old backups")
+	s.do(steps[1])
+	s.follow("reference/backups", "Archive old backups")
 }
 
-// useBackups follows the sections of docs/backups.md that need a running cluster with off-site backups.
+// useBackups follows the sections about backups that need a running cluster with off-site backups.
 func (s *machines) useBackups() {
-	s.follow("backups", "List the backups", "Write a backup now", "Check a backup's signature", "Run a restore drill")
+	s.follow("backups", "List the backups", "Write a backup now", "Run a restore drill")
+	s.follow("reference/backups", "Check a backup's signature")
+	s.follow("reference/helm", "Back up from a pod")
 	now := time.Now().UTC().Format(time.RFC3339Nano)
 	s.do("pontoon del web/greeting")
-	s.do(strings.ReplaceAll(s.section("backups", "Restore some keys")[0], "--to 3d", "--to "+now))
+	s.do(strings.ReplaceAll(s.section("backups", "Get keys from an off-site backup")[0], "--to 3d", "--to "+now))
 	s.do("pontoon del from/etcd")
-	s.follow("backups", "Restore an etcd snapshot")
+	s.follow("reference/restores", "Restore an etcd snapshot")
 	s.do("pontoon get from/etcd # → snapshot")
 }
 
@@ -166,7 +171,7 @@ func TestDowngradeGuide(t *testing.T) {
 	s.run("token create web")
 	s.do("cp pontoon pontoon-older")
 
-	steps := s.section("runbook", "Downgrade after the feature level has risen")
+	steps := s.section("reference/upgrades", "Downgrade after the feature level has risen")
 	s.do(steps[0])
 	s.runOnEach(steps[1])
 	s.start(1, 2, 3)
@@ -180,7 +185,7 @@ func TestDowngradeGuide(t *testing.T) {
 func TestGrowSingleMember(t *testing.T) {
 	t.Parallel()
 	s := newMachines(t, 3)
-	steps := s.section("operations", "Grow one member to three machines")
+	steps := s.section("reference/members", "Grow one member to three machines")
 	start := func(id int, command string) {
 		if p := s.Procs[id]; p != nil {
 			p.Stop()
@@ -221,10 +226,10 @@ func (s *machines) join(id int, command string) {
 	s.WaitReady(id)
 }
 
-// Prometheus accepts the configuration in docs/systemd.md.
+// Prometheus accepts the configuration in docs/operate.md.
 func TestPrometheusConfiguration(t *testing.T) {
 	t.Parallel()
-	_, config, _ := strings.Cut(harness.ReadFile(t, "../../docs/systemd.md"), "```yaml\n")
+	_, config, _ := strings.Cut(harness.ReadFile(t, "../../docs/operate.md"), "```yaml\n")
 	config, _, _ = strings.Cut(config, "```")
 	dir := t.TempDir()
 	file := harness.WriteFile(t, dir, "prometheus.yml", config)
@@ -247,7 +252,8 @@ func newMachines(t *testing.T, n int) *machines {
 	s := &machines{NetCluster: harness.NewNetCluster(t, n)}
 	s.Web.Timeout = poll.Timeout // these tests do not disconnect members
 	s.operator = s.newOperator(pontoontest.Binary(t))
-	for _, page := range []string{"systemd", "runbook", "move-from-etcd"} {
+	pages := []string{"deploy", "security", "operate", "emergencies", "from-etcd", "reference/etcd-moves", "reference/sites"}
+	for _, page := range pages {
 		s.blocks = append(s.blocks, readmeBlocks(t, harness.ReadFile(t, "../../docs/"+page+".md"))...)
 	}
 	for id := range s.Namespaces {
@@ -275,17 +281,6 @@ func (s *machines) run(texts ...string) {
 	for _, text := range texts {
 		s.do(s.block(text))
 	}
-}
-
-// sectionText returns the text between a heading of a page and the next heading.
-func sectionText(t *testing.T, page, heading string) string {
-	t.Helper()
-	_, text, found := strings.Cut(harness.ReadFile(t, "../../docs/"+page+".md"), "# "+heading+"\n")
-	if !found {
-		t.Fatalf("docs/%s.md has no heading %q", page, heading)
-	}
-	text, _, _ = strings.Cut(text, "\n##")
-	return text
 }
 
 // section returns the shell blocks in the text that sectionText returns, except those that are not run.
@@ -322,7 +317,7 @@ func (s *machines) awaitHealthy(commands string) (output string) {
 	return output
 }
 
-// install runs step 3 of docs/systemd.md.
+// install follows "Set up the machines" in docs/deploy.md.
 func (s *machines) install(ids ...int) {
 	s.T.Helper()
 	for _, id := range ids {
@@ -353,7 +348,7 @@ func (s *machines) replace(ids ...int) {
 // changeSettings applies pontoon.env to the first three machines.
 func (s *machines) changeSettings() {
 	s.T.Helper()
-	s.follow("runbook", "Change settings")
+	s.follow("operate", "Change settings")
 }
 
 // newOperator starts the operator's shell, in a directory that looks like a clone of the repository.
@@ -363,7 +358,7 @@ func (s *machines) newOperator(binary string) *docShell {
 	harness.Must(s.T, err)
 	sh := s.shell(s.Hub, 254, s.Dir)
 	sh.run(fmt.Sprintf(`ln -s %s/deploy deploy
-		go() { ln -s %s pontoon; }
+		go() { ln -sf %s pontoon; }
 		path() { echo "$1" | sed 's|^root@\([^:]*\):$|\1/root|; s|^root@\([^:]*\):|\1|'; }
 		scp() { # FILE... DIRECTORY
 			for to; do :; done

@@ -1,6 +1,8 @@
 package docs
 
 import (
+	"cmp"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -70,9 +72,8 @@ func docSteps(t *testing.T, text string, least int) (steps []docStep) {
 	return steps
 }
 
-// Links in the documents lead to files and headings that exist.
-func TestDocsLinks(t *testing.T) {
-	var pages []string
+// manualPages returns the paths of all documents.
+func manualPages(t *testing.T) (pages []string) {
 	for _, pattern := range []string{"../../*.md", "../../docs/*.md", "../../docs/*/*.md"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil || len(found) < 3 {
@@ -80,7 +81,12 @@ func TestDocsLinks(t *testing.T) {
 		}
 		pages = append(pages, found...)
 	}
-	for _, page := range pages {
+	return pages
+}
+
+// Links in the documents lead to files and headings that exist.
+func TestDocsLinks(t *testing.T) {
+	for _, page := range manualPages(t) {
 		for _, m := range regexp.MustCompile(`\]\(([^)]+)\)`).FindAllStringSubmatch(harness.ReadFile(t, page), -1) {
 			file, anchor, _ := strings.Cut(m[1], "#")
 			target := page
@@ -99,28 +105,74 @@ func TestDocsLinks(t *testing.T) {
 	}
 }
 
+// The contents page lists every page of the guide and the reference.
+func TestContentsAreComplete(t *testing.T) {
+	contents := harness.ReadFile(t, "../../docs/README.md")
+	for _, page := range manualPages(t) {
+		name, inDocs := strings.CutPrefix(page, "../../docs/")
+		isExempt := !inDocs || name == "README.md" || strings.HasPrefix(name, "decisions/")
+		if !isExempt && !strings.Contains(contents, "]("+name+")") {
+			t.Errorf("docs/README.md does not link to %s", name)
+		}
+	}
+}
+
+// The pages and sections that hints, help texts, comments and the files in deploy refer to exist.
+func TestReferencesToDocs(t *testing.T) {
+	reference := regexp.MustCompile(`(?:"([A-Z][^"\n]*?)\\?" in )?\b(docs/[a-z./-]+\.md)(?:#([a-z-]+))?`)
+	found := 0
+	err := filepath.WalkDir("../..", func(file string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if entry.IsDir() && slices.Contains([]string{".git", "build", "dist", "testdata"}, entry.Name()) {
+			return filepath.SkipDir
+		}
+		if entry.IsDir() || !slices.Contains([]string{".go", ".js", ".sh", ".txt", ".yaml", ".yml"}, filepath.Ext(file)) {
+			return nil
+		}
+		for _, m := range reference.FindAllStringSubmatch(harness.ReadFile(t, file), -1) {
+			found++
+			anchor := cmp.Or(m[3], anchorOf(m[1]))
+			page, err := os.ReadFile("../../" + m[2])
+			if err != nil || (anchor != "" && !hasHeading(string(page), anchor)) {
+				t.Errorf("%s refers to %s, but there is no such page or heading", file, m[0])
+			}
+		}
+		return nil
+	})
+	if err != nil || found < 100 {
+		t.Errorf("found %d references, want at least 100; error: %v", found, err)
+	}
+}
+
+// anchorOf returns the anchor that GitHub gives to a heading.
+func anchorOf(heading string) string {
+	words := regexp.MustCompile(`[^\w -]`).ReplaceAllString(strings.ToLower(heading), "")
+	return strings.ReplaceAll(words, " ", "-")
+}
+
 // hasHeading reports whether a page has a heading with this anchor on GitHub.
 func hasHeading(page, anchor string) bool {
 	for _, m := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllStringSubmatch(page, -1) {
-		words := regexp.MustCompile(`[^\w -]`).ReplaceAllString(strings.ToLower(m[1]), "")
-		if strings.ReplaceAll(words, " ", "-") == anchor {
+		if anchorOf(m[1]) == anchor {
 			return true
 		}
 	}
 	return false
 }
 
-// The Go code in docs/recipes.md is copied from the examples of package client, whose tests run it.
+// The Go code in docs/reference/recipes.md is copied from the examples of package client, whose tests run it.
 func TestRecipesInGo(t *testing.T) {
 	examples := harness.ReadFile(t, "../../client/recipes_test.go") + harness.ReadFile(t, "../../client/example_test.go")
 	examples += strings.ReplaceAll(examples, "\n\t", "\n") // the bodies of functions, as the page shows them
-	snippets := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(harness.ReadFile(t, "../../docs/recipes.md"), -1)
+	snippets := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(harness.ReadFile(t, "../../docs/reference/recipes.md"), -1)
 	if len(snippets) < 6 {
-		t.Errorf("docs/recipes.md has only %d Go snippets", len(snippets))
+		t.Errorf("docs/reference/recipes.md has only %d Go snippets", len(snippets))
 	}
 	for _, snippet := range snippets {
 		if !strings.Contains(examples, "\n"+snippet[1]) {
-			t.Errorf("docs/recipes.md has Go code that is not in an example of package client:\n%s", snippet[1])
+			t.Errorf("docs/reference/recipes.md has Go code that is not in an example of package client:\n%s", snippet[1])
 		}
 	}
 }
@@ -129,7 +181,7 @@ func TestRecipesInGo(t *testing.T) {
 func TestGuidesNameThisVersion(t *testing.T) {
 	version := strings.Fields(harness.RunTool(t, pontoontest.Binary(t), "version"))[1]
 	versioned := regexp.MustCompile(`pontoon[:_-]\d+\.\d+\.\d+\S*`)
-	for _, file := range []string{"docs/helm.md", "docs/systemd.md", "deploy/Dockerfile"} {
+	for _, file := range []string{"docs/reference/helm.md", "docs/reference/packages.md", "deploy/Dockerfile"} {
 		for _, name := range versioned.FindAllString(harness.ReadFile(t, "../../"+file), -1) {
 			if !strings.Contains(name, version) {
 				t.Errorf("%s names %s, want version %s", file, name, version)
@@ -141,23 +193,25 @@ func TestGuidesNameThisVersion(t *testing.T) {
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
 	"(?:docker|kubectl|&& helm) .*$|^(?:curl|etcdctl|consul|cosign|helm|sha256sum|systemctl|useradd) .*$|" +
-	"`(?:age |aws |etcdctl|etcdutl|consul|helm|systemctl|--set|--wait)[^`]*`")
+	"`(?:age |aws |etcdctl|etcdutl|consul|helm|systemctl|--max-time|--path-as-is|--set|--wait)[^`]*`")
 
 // TestReadmeNames checks that the flags and environment variables in the documents exist.
 func TestReadmeNames(t *testing.T) {
 	t.Parallel()
 	text := harness.ReadFile(t, "../../README.md")
-	for _, page := range []string{
-		"backups", "guarantees", "helm", "operations", "operations-reference", "runbook", "systemd", "tutorial",
-	} {
+	for _, page := range strings.Fields("backups checklist concepts deploy emergencies operate security tutorial undo") {
 		text += harness.ReadFile(t, "../../docs/"+page+".md")
+	}
+	for _, page := range strings.Fields("alerts backups data-directory guarantees health helm members packages proxies " +
+		"restores sites sizing upgrades") {
+		text += harness.ReadFile(t, "../../docs/reference/"+page+".md")
 	}
 	flags := harness.FlagsOf(t, "flags")
 	known := slices.Collect(maps.Keys(flags))
 	const flagName = `--([a-z][a-z-]*)`
 	for _, command := range []string{
 		"backup", "bench", "demo", "history", "ls", "members add", "members remove", "put", "recover", "restore", "verify",
-		"undo", "apply", "watch", "token create", "etcd check", "connection",
+		"undo", "apply", "watch", "token create", "token update", "etcd check", "connection",
 	} {
 		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
 		known = append(known, harness.Submatches(flagName, help)...)

@@ -167,7 +167,7 @@ func readmeMatches(got, want string) bool {
 	return regexp.MustCompile(`(?s)^` + strings.Join(parts, ".*") + `$`).MatchString(got)
 }
 
-// readmeKey matches the maximum length of a key in docs/limits.gen.md.
+// readmeKey matches the maximum length of a key in docs/reference/limits.gen.md.
 var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 
 // This test uses the prebuilt binary. TestRaftexampleHabits covers the build in tools/start.sh.
@@ -191,7 +191,7 @@ func TestReadmeCommands(t *testing.T) {
 	r.goreman.waitFor("removed from the cluster", 1)
 	r.goreman.waitFor("Terminating pontoon3", 1)
 
-	limit := readmeKey.FindStringSubmatch(harness.ReadFile(t, "../../docs/limits.gen.md"))[1]
+	limit := readmeKey.FindStringSubmatch(harness.ReadFile(t, "../../docs/reference/limits.gen.md"))[1]
 	longest, err := strconv.Atoi(strings.ReplaceAll(limit, ",", ""))
 	harness.Must(t, err)
 	r.client("12380").Put(strings.Repeat("k", longest), "hello")

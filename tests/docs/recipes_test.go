@@ -46,7 +46,7 @@ func TestReadmeDeploy(t *testing.T) {
 // The copy has every key and byte, even in a checkout whose rules would ignore or convert them as files.
 func TestCopyRecipe(t *testing.T) {
 	t.Parallel()
-	script := harness.Submatches("(?s)### Copy a folder.*?```sh\n(.*?)```", harness.ReadFile(t, "../../docs/recipes.md"))[0]
+	script := harness.Submatches("(?s)## Copy a folder.*?```sh\n(.*?)```", harness.ReadFile(t, "../../docs/reference/import-export.md"))[0]
 	s := harness.StartCluster(t, 1)
 	member := s.Procs[1]
 	member.Put("config/port", "9090")
@@ -63,35 +63,6 @@ func TestCopyRecipe(t *testing.T) {
 	}
 }
 
-// The watch loop for Python keeps the text values, whatever else is written or deleted.
-func TestWatchLoopSurvivesBinaryValues(t *testing.T) {
-	t.Parallel()
-	harness.Need(t, "python3")
-	s := harness.StartCluster(t, 1)
-	member := s.Procs[1]
-	member.Put("flags/binary", "\xff")
-	member.Put("flags/\xff", "binary key")
-	member.Put("flags/replaced", "text")
-	member.Put("flags/empty", "")
-
-	dir := t.TempDir()
-	harness.WriteFile(t, dir, "pontoon.py", harness.ReadFile(t, "../../examples/pontoon.py"))
-	harness.WriteFile(t, dir, "loop.py", "from pontoon import watch\n"+clientSnippet(t, "py")+`
-    print(flags, flush=True)
-    if "flags/end" in flags:
-        break
-`)
-	p := harness.Run(t, harness.Command(dir, []string{"PONTOON_ENDPOINTS=" + member.URL}, "python3", "loop.py"))
-	poll.Until(t, "the loop has the first keys", func() bool { return p.Stdout() != "" || !p.Running() })
-	member.Put("flags/replaced", "\xff")
-	member.Want(http.StatusNoContent, http.MethodDelete, "/v1/kv/flags/binary", "")
-	member.Put("flags/end", "on")
-	p.WantExit(0)
-	if want := "{'flags/empty': '', 'flags/end': 'on'}\n"; !strings.HasSuffix(p.Stdout(), want) {
-		t.Errorf("the loop printed %q, want it to end with %q", p.Stdout(), want)
-	}
-}
-
 // The fenced write for JavaScript succeeds while the lock is held.
 func TestFencedWriteInJavaScript(t *testing.T) {
 	t.Parallel()
@@ -99,7 +70,7 @@ func TestFencedWriteInJavaScript(t *testing.T) {
 	member := harness.StartCluster(t, 1).Procs[1]
 	dir := t.TempDir()
 	harness.WriteFile(t, dir, "pontoon.mjs", harness.ReadFile(t, "../../examples/pontoon.mjs"))
-	harness.WriteFile(t, dir, "job.mjs", "import {lock, txn} from './pontoon.mjs'\n"+clientSnippet(t, "mjs"))
+	harness.WriteFile(t, dir, "job.mjs", "import {lock, txn} from './pontoon.mjs'\n"+codeBlock(t, "reference/clients", "mjs"))
 	harness.Run(t, harness.Command(dir, []string{"PONTOON_ENDPOINTS=" + member.URL}, "node", "job.mjs")).WantExit(0)
 	member.Get("job/state", "done")
 }
@@ -108,7 +79,7 @@ func TestFencedWriteInJavaScript(t *testing.T) {
 func TestQueueRecipe(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "jq")
-	work := harness.Submatches(`(?ms)^(work\(\) \{.*?^\}\n)`, harness.ReadFile(t, "../../docs/recipes.md"))[0]
+	work := harness.Submatches(`(?ms)^(work\(\) \{.*?^\}\n)`, harness.ReadFile(t, "../../docs/reference/recipes.md"))[0]
 	for _, test := range []struct {
 		name   string
 		others *strings.Replacer // inserts the commands of other clients into the worker's first run
@@ -169,7 +140,7 @@ func TestImportRecipe(t *testing.T) {
 
 	s := harness.StartCluster(t, 1)
 	member := s.Procs[1]
-	recipe := harness.Submatches("(?ms)^(etcdctl get .*?)^```", harness.ReadFile(t, "../../docs/recipes.md"))[0]
+	recipe := harness.Submatches("(?ms)^(etcdctl get .*?)^```", harness.ReadFile(t, "../../docs/reference/import-export.md"))[0]
 	env := []string{
 		"ETCDCTL_ENDPOINTS=" + url,
 		"NO_PROXY=*",

@@ -77,7 +77,7 @@ func TestMissingFormat(t *testing.T) {
 	harness.RunTool(t, "sh", "-c", remedy)
 	s.Start(1)
 	s.Procs[1].Get("color", "blue")
-	if echo, _, _ := strings.Cut(remedy, ">"); !strings.Contains(harness.ReadFile(t, "../../docs/runbook.md"), echo) {
+	if echo, _, _ := strings.Cut(remedy, ">"); !strings.Contains(harness.ReadFile(t, "../../docs/reference/data-directory.md"), echo) {
 		t.Errorf("the runbook does not contain %q, want the same command as in the refusal", echo)
 	}
 }

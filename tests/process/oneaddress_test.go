@@ -82,7 +82,7 @@ func (s *balancedCluster) programs() map[string][]string {
 }
 
 // watchWithEtcdClient keeps the key held/etcd, and returns a function that lists the values of a watch so far. It uses
-// the settings in docs/clients.md.
+// the settings in docs/reference/leases.md.
 func (s *balancedCluster) watchWithEtcdClient(prefix string) (output func() string) {
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints:            []string{s.balance(func(id int) string { return s.Members[id-1].EtcdURL })},

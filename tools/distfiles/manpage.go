@@ -96,7 +96,7 @@ func manPage(name, summary, help string) (page string, commands []command) {
 }
 
 // seeAlso is the last section of each man page.
-const seeAlso = "Pages such as docs/runbook.md are in /usr/share/doc/pontoon and in the source repository."
+const seeAlso = "Pages such as docs/emergencies.md are in /usr/share/doc/pontoon and in the source repository."
 
 // roff escapes a text, so that man shows it literally.
 func roff(text string) string {

@@ -19,7 +19,7 @@ spec:
 {{- end }}
 {{- if .Values.monitoring.alerts }}
 {{- if not .Values.monitoring.serviceMonitor }}{{ fail "monitoring.alerts requires monitoring.serviceMonitor" }}{{ end }}
-{{- $rules := .Files.Get "files/alerts.yml" | replace "docs/runbook.md" .Values.monitoring.runbookURL | fromYaml }}
+{{- $rules := .Files.Get "files/alerts.yml" | replace "docs/reference/alerts.md" .Values.monitoring.runbookURL | fromYaml }}
 {{- $epoch := toDate "2006-01-02Z07" "1970-01-01Z" }}
 {{- $backupSeconds := dateModify .Values.backup.every $epoch | unixEpoch }}
 {{- /* Each release has its own rules, so they must match only its own job. A pod that is not running is not a target. */}}

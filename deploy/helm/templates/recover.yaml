@@ -1,6 +1,6 @@
 {{- with .Values.recover.member -}}
 {{- if gt (int .) (int $.Values.members) }}{{ fail "recover.member must be a pod number, not a member ID" }}{{ end -}}
-# Runs pontoon recover on the volume of a stopped member. The runbook explains when and how to use it.
+# Runs pontoon recover on the volume of a stopped member. See docs/reference/helm.md.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,4 +1,4 @@
-# Makes kubeadm's etcd pod run the node's file /opt/pontoon/etcd; see docs/kubernetes-datastore.md.
+# Makes kubeadm's etcd pod run the node's file /opt/pontoon/etcd; see docs/reference/kubernetes.md.
 # kubeadm applies this patch to etcd's manifest because the file name starts with "etcd".
 spec:
   containers:

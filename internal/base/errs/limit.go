@@ -5,7 +5,7 @@ import "errors"
 // Limit is the name of a limit on a member's capacity, as it appears in metrics and logs.
 type Limit string
 
-// The limits are described in docs/operations.md.
+// The limits are described in docs/reference/health.md.
 const (
 	LimitInFlight        Limit = "in_flight"
 	LimitConnections     Limit = "connections"

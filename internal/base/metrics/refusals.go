@@ -48,5 +48,6 @@ func (r *Refusals) warn(limit errs.Limit, consequence string) {
 		consequence += "; lower the number of concurrent gRPC requests in the busiest client, or add memory"
 	}
 	// The name is part of the message, because the logger samples by message.
-	r.log.Warn("limit " + string(limit) + " reached: " + consequence + "; see Handle refused clients in docs/operations.md")
+	const hint = `see "Handle refused clients" in docs/reference/health.md`
+	r.log.Warn("limit " + string(limit) + " reached: " + consequence + "; " + hint)
 }

@@ -44,7 +44,7 @@ func numberIn(t *testing.T, file, pattern string) float64 {
 
 // The sizing guide, the README and the chart provide for a full store with its history and two backups.
 func TestDocumentsAgree(t *testing.T) {
-	const guide, chart, gib = "docs/operations.md", "deploy/helm/values.yaml", 1 << 30
+	const guide, chart, gib = "docs/deploy.md", "deploy/helm/values.yaml", 1 << 30
 	diskFor := func(m Memory) float64 {
 		return float64(Reserve(256*mib).DiskFor(m.MaxState(m.MaxData(), 0)) + 2*BackupSize(0, m.MaxData()))
 	}

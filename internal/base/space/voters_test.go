@@ -67,8 +67,8 @@ func TestMaxDataOnVolumes(t *testing.T) {
 
 // A store within the sizing guide never meets the limit, even if the file system uses a tenth of the disk for itself.
 func TestSizingGuideStaysBelowVolumeLimit(t *testing.T) {
-	factor := int64(numberIn(t, "docs/operations.md", `\| disk \| (\d+) times the data`))
-	extra := int64(numberIn(t, "docs/operations.md", `\| disk \|.* plus (\d+) MiB`)) * mib
+	factor := int64(numberIn(t, "docs/deploy.md", `\| disk \| (\d+) times the data`))
+	extra := int64(numberIn(t, "docs/deploy.md", `\| disk \|.* plus (\d+) MiB`)) * mib
 	for _, reserve := range []Reserve{128 * mib, 256 * mib, 4096 * mib} {
 		for data := int64(mib); data < 1<<40; data += data / 8 {
 			disk := Disk{Files: Files{Size: (factor*data + extra) / 10 * 9}, Reserve: reserve}

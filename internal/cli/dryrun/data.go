@@ -103,7 +103,7 @@ func (r *run) reportMemory(data *kv.State) {
 	add(&r.Memory, "currently free: %s", mib(r.memory.Free))
 }
 
-// smallestMember is the lowest memory limit that the report suggests. It matches docs/operations.md.
+// smallestMember is the lowest memory limit that the report suggests. It matches docs/deploy.md.
 const smallestMember = 512 << 20
 
 // checkDisk compares the free disk space with what the member needs. The temporary copy of etcd's database is deleted

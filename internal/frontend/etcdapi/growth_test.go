@@ -21,7 +21,7 @@ type growingStore struct {
 }
 
 // BenchmarkGrowth compares the cost of each operation in stores of size N and 8 N. The metric "growth" is the ratio. It
-// should be close to 1, because no operation touches more in the larger store. docs/performance.md lists the
+// should be close to 1, because no operation touches more in the larger store. docs/reference/performance.md lists the
 // exceptions.
 func BenchmarkGrowth(b *testing.B) {
 	for _, dimension := range growthDimensions {

@@ -29,7 +29,7 @@ const formatFile = "format"
 
 // EarlierFormatHint says how to keep the data of a directory that is too old to be opened.
 const EarlierFormatHint = "to keep the data, take a backup with the build that wrote it, and restore that: " +
-	`see "Upgrade from a format before 12" in docs/runbook.md`
+	`see "Upgrade from a format before 12" in docs/reference/upgrades.md`
 
 // UsesFormat12 reports whether the data of a cluster with this format and member table still has format 12.
 func UsesFormat12(format int, table *membership.Table) bool {

@@ -20,7 +20,7 @@ func TestOtherFormatIsRefused(t *testing.T) {
 		"etcd's log": {"member/wal/0.wal", "x", "etcd's member directory"},
 		"etcd's db":  {"member/snap/db", "x", "etcd's member directory"},
 		"unrelated":  {formatFile, "text\n", "check --data-dir"},
-		"older":      {formatFile, addChecksum(strconv.Itoa(Format12 - 1)), "docs/runbook.md"},
+		"older":      {formatFile, addChecksum(strconv.Itoa(Format12 - 1)), "docs/reference/upgrades.md"},
 		"newer":      {formatFile, addChecksum(strconv.Itoa(CurrentFormat + 1)), "install the newer version"},
 	} {
 		dir := t.TempDir()

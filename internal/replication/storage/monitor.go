@@ -24,14 +24,14 @@ var filesTask = logging.Task{
 	Message: "a file that the next start needs was deleted or emptied; " +
 		"this member's memory may hold the last copy of the data",
 	Hint: "do not restart the member; run pontoon backup FILE now, " +
-		`and then see "Recover from deleted files" in docs/runbook.md`,
+		`and then see "Recover from deleted files" in docs/reference/data-directory.md`,
 	Grace: 5 * time.Second, // a file may be missing for a moment, for example while an operator replaces it
 }
 
 var directoryTask = logging.Task{
 	Name:    "data directory",
 	Message: "the data directory has become unusable; this member may exit, or fail to restart",
-	Hint:    `fix this before you restart the member; see "Repair the data directory" in docs/runbook.md`,
+	Hint:    `fix this before you restart the member; see "Repair the data directory" in docs/reference/data-directory.md`,
 	Grace:   filesTask.Grace,
 }
 

@@ -36,7 +36,7 @@ const (
 var probeTask = logging.Task{
 	Name:    "new peer connections",
 	Message: "cannot open new connections to peers, although existing connections still work",
-	Hint:    `do not restart any member; see "Members cannot reconnect" in docs/runbook.md`,
+	Hint:    `do not restart any member; see "Members cannot reconnect" in docs/reference/members.md`,
 	Grace:   probeGrace,
 }
 

@@ -1,6 +1,6 @@
-// Package compare measures etcd and Pontoon in turn, and prints the table for docs/performance.md. Run it with
-// make compare, on a Linux machine that is otherwise idle. The data is in $TMPDIR, whose disk determines the cost of a
-// write.
+// Package compare measures etcd and Pontoon in turn, and prints the table for docs/reference/performance.md. Run it
+// with make compare, on a Linux machine that is otherwise idle. The data is in $TMPDIR, whose disk determines the cost
+// of a write.
 //
 // A test fails if a request fails or a watch misses a change, but never because a store is slow.
 package compare

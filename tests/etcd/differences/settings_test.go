@@ -15,7 +15,7 @@ import (
 // Each flag and feature gate of etcd has a row in the table of settings, from which the page is generated. After an
 // upgrade of etcd, this test names the settings that need a decision.
 func TestSettings(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/etcd-settings.gen.md")
+	page, err := os.ReadFile("../../../docs/reference/etcd-settings.gen.md")
 	harness.Must(t, err)
 	wantRow := func(name string) {
 		if !strings.Contains(string(page), "\n  --"+name+" ") {

@@ -25,8 +25,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests follow docs/move-from-etcd.md and docs/back-to-etcd.md: from etcd to Pontoon, and from there to a new
-// etcd cluster.
+// These tests follow docs/from-etcd.md and docs/reference/back-to-etcd.md: from etcd to Pontoon, and from there to a
+// new etcd cluster.
 
 // side is the source or the target of a migration.
 type side struct {

@@ -1,6 +1,7 @@
 package programs
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -25,6 +26,7 @@ type patroni struct {
 	hosts    []string            // addresses of the store
 	login    string              // settings with the credentials for it
 	protocol string              // http or https
+	section  string              // the whole section etcd3; if it is set, the three fields above are ignored
 	scope    string              // name of the Patroni cluster, whose keys are under /service/SCOPE/
 	timing   string              // settings with the TTL of the primary's lease, and the intervals that depend on it
 	program  string              // path of Patroni
@@ -41,7 +43,7 @@ func TestPatroni(t *testing.T) {
 	p := newPatroni(t)
 	c := p.newPontoon()
 	c.start()
-	p.hosts, p.login = c.etcd, "username: root, password: "+c.token
+	p.section = c.followGuide("Patroni", "/etc/ssl/pontoon-ca.pem", "ca.pem") // each node has a copy
 	for i := range p.running {
 		p.launch(i)
 	}
@@ -50,9 +52,12 @@ func TestPatroni(t *testing.T) {
 	old := p.primary(3)
 	next := (old + 1) % len(p.running)
 	switchover := fmt.Sprintf(`{"leader":"%s","candidate":"%s"}`, p.names[old], p.names[next])
-	resp, err := http.Post("http://"+p.web[old]+"/switchover", "application/json", strings.NewReader(switchover))
-	harness.Must(t, err)
-	resp.Body.Close()
+	p.waitFor("Patroni to accept the switchover", func() bool {
+		resp, err := http.Post("http://"+p.web[old]+"/switchover", "application/json", strings.NewReader(switchover))
+		harness.Must(t, err)
+		resp.Body.Close()
+		return resp.StatusCode != http.StatusPreconditionFailed || p.primary(3) == next // the candidate may not be ready yet
+	})
 	p.waitFor("the switchover", func() bool { return p.primary(3) == next })
 
 	p.kill(next)
@@ -61,7 +66,7 @@ func TestPatroni(t *testing.T) {
 	p.waitFor("the old primary to become a replica", func() bool { now := p.primary(3); return now >= 0 && now != next })
 }
 
-// Patroni moves from etcd to Pontoon and back, as in docs/etcd-reference.md, while PostgreSQL keeps running.
+// Patroni moves from etcd to Pontoon and back, as in docs/reference/etcd-moves.md, while PostgreSQL keeps running.
 func TestPatroniMigration(t *testing.T) {
 	p := newPatroni(t)
 	p.must(os.Chown(p.pair, int(p.user.Uid), int(p.user.Gid)))
@@ -150,25 +155,27 @@ func (p *patroni) command(i int) *exec.Cmd {
 	harness.Must(p, os.MkdirAll(dir, 0o700))
 	ca, err := os.ReadFile(p.ca)
 	harness.Must(p, err)
+	section := fmt.Sprintf("etcd3: {hosts: [%s], protocol: %s, cacert: %s/ca.pem, %s}",
+		strings.Join(p.hosts, ", "), p.protocol, dir, p.login)
 	for name, text := range map[string]string{"ca.pem": string(ca), "config.yml": fmt.Sprintf(`
-scope: %[9]s
+scope: %[8]s
 name: %[1]s
 restapi: {listen: %[2]s, connect_address: %[2]s}
-etcd3: {hosts: [%[3]s], protocol: %[10]s, cacert: %[4]s/ca.pem, %[5]s}
+%[3]s
 watchdog: {mode: "off"}
 bootstrap:
-  dcs: {%[6]s}
+  dcs: {%[5]s}
   initdb: [data-checksums]
   pg_hba: [host all all 127.0.0.1/32 md5, host replication all 127.0.0.1/32 md5]
 postgresql:
-  listen: %[7]s
-  connect_address: %[7]s
+  listen: %[6]s
+  connect_address: %[6]s
   data_dir: %[4]s/data
-  bin_dir: %[8]s
+  bin_dir: %[7]s
   pgpass: %[4]s/pgpass
   authentication: {superuser: {username: postgres, password: a}, replication: {username: replicator, password: b}}
   parameters: {unix_socket_directories: %[4]s}
-`, p.names[i], p.web[i], strings.Join(p.hosts, ", "), dir, p.login, p.timing, p.sql[i], p.postgres, p.scope, p.protocol)} {
+`, p.names[i], p.web[i], cmp.Or(p.section, section), dir, p.timing, p.sql[i], p.postgres, p.scope)} {
 		name = p.file(filepath.Join(filepath.Base(dir), name), text)
 		harness.Must(p, os.Chown(name, int(p.user.Uid), int(p.user.Gid)))
 	}

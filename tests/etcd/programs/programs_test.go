@@ -147,12 +147,17 @@ func (c *cluster) leader() int {
 func (c *cluster) pontoon(args ...string) string {
 	c.Helper()
 	cmd := exec.Command(pontoontest.Binary(c), args...)
+	cmd.Env = c.environment()
+	return c.output(cmd)
+}
+
+// environment returns the variables with which the commands reach the cluster as root.
+func (c *cluster) environment() []string {
 	var urls []string
 	for _, m := range c.members {
 		urls = append(urls, m.URL)
 	}
-	cmd.Env = []string{"PONTOON_ENDPOINTS=" + strings.Join(urls, ","), "PONTOON_CA=" + c.ca, "PONTOON_TOKEN=" + c.token}
-	return c.output(cmd)
+	return []string{"PONTOON_ENDPOINTS=" + strings.Join(urls, ","), "PONTOON_CA=" + c.ca, "PONTOON_TOKEN=" + c.token}
 }
 
 // output runs a command, and returns its standard output.

@@ -79,7 +79,7 @@ func TestUndoNamespace(t *testing.T) {
 
 	end(controllers, syscall.SIGKILL) // as the document requires
 	k.control()
-	command := harness.Submatches("(?s)\npontoon (undo .*?)```", harness.ReadFile(t, "../../../docs/kubernetes-datastore.md"))[0]
+	command := harness.Submatches("(?s)\npontoon (undo .*?)```", harness.ReadFile(t, "../../../docs/reference/kubernetes.md"))[0]
 	command = strings.NewReplacer("'", "", "\\\n", "", "14:02", moment.Format(time.RFC3339)).Replace(command)
 	plan := strings.Join(strings.Fields(c.pontoon(append(strings.Fields(command), "--dry-run")...)), " ")
 	for _, want := range []string{"create .* /registry/ipaddresses/10.96.0.80 .*skip", "skip .* /registry/events/shop/"} {

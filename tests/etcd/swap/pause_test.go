@@ -14,7 +14,7 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// TestPause measures the swaps in docs/performance.md. "make compare-pauses" runs it.
+// TestPause measures the swaps in docs/reference/performance.md. "make compare-pauses" runs it.
 func TestPause(t *testing.T) {
 	for _, mebibytes := range []int{100, 1024} {
 		t.Run(fmt.Sprint(mebibytes, "MiB"), func(t *testing.T) {
