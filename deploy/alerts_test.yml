@@ -141,6 +141,28 @@ tests:
               summary: waiting is a new cluster, and refuses clients until you run pontoon restore.
               runbook_url: docs/reference/alerts.md#a-cluster-is-waiting-for-a-restore
 
+  - name: uploads of backups fail, with pauses that grow to an hour
+    interval: 1m
+    input_series:
+      - {series: 'pontoon_backup_failures_total{job="new"}', values: &failures '0 1x1 2x3 3x7 4x15 5x31 6x59 7x59 8x59 9x59 9x99'}
+      - {series: 'pontoon_failing_tasks{job="new"}', values: &failing '0 1x301 0x99'}
+      - {series: 'pontoon_backup_failing{job="new"}', values: *failing}
+      - {series: 'pontoon_backup_failures_total{job="old"}', values: *failures}
+      - {series: 'pontoon_failing_tasks{job="old"}', values: *failing}
+      # One attempt fails. On the member that has the gauge, another task keeps failing.
+      - {series: 'pontoon_backup_failures_total{job="new-once"}', values: '0 1x400'}
+      - {series: 'pontoon_failing_tasks{job="new-once"}', values: '0 1x400'}
+      - {series: 'pontoon_backup_failing{job="new-once"}', values: '0 1x1 0x398'}
+      - {series: 'pontoon_backup_failures_total{job="old-once"}', values: '0 1x400'}
+      - {series: 'pontoon_failing_tasks{job="old-once"}', values: '0 1x1 0x398'}
+    promql_expr_test:
+      # The alert fires without a gap from the end of the first hour until an upload succeeds.
+      - expr: 'sum by (job) (count_over_time(ALERTS{alertname="PontoonBackupFailing", alertstate="firing"}[7h]))'
+        eval_time: 400m
+        exp_samples:
+          - {labels: '{job="new"}', value: 242}
+          - {labels: '{job="old"}', value: 242}
+
   - name: Prometheus has no targets
     interval: 1m
     input_series: []
