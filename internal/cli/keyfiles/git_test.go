@@ -20,14 +20,18 @@ func TestLineEndings(t *testing.T) {
 		utf16   = windows + `echo 'x working-tree-encoding=UTF-16LE' >.gitattributes; printf 'v\0\n\0' >c/x`
 		latin1  = windows + `echo 'x working-tree-encoding=ISO-8859-1' >.gitattributes; printf '\374\n' >c/x`
 		ident   = windows + `echo '* ident' >.gitattributes; echo '$Id$' >c/x`
+		damaged = `echo 'x text' >.gitattributes; printf '\r\n\0' >c/x; commit; cp -R . ../w; cd ../w`
 		// The attribute comes after a binary file.
 		later   = `printf '\r\n\n\0' >c/x; commit; echo '* %s' >.gitattributes; git add .gitattributes; git commit -qm later; `
+		unknown = `error: "x": its right line endings are unknown.*-text.*`
 		cloneAs = "git clone -qc core.autocrlf=true . ../w"
 	)
 	for _, tt := range []directoryTest{
 		{name: "from Windows", script: windows, want: "a\n dos"},
 		{name: "edited on Windows", script: windows + `printf 'e\r\n' | tee c/a c/dos c/new`, want: "a=e\n dos=e\r\n new=e"},
 		{name: "new binary file", script: windows + `echo '* text' >.gitattributes; printf '\r\n\0' >c/x`, want: "a\n dos\r\n x=\r\n\x00"},
+		{name: "damaged by git add", script: damaged, want: unknown},
+		{name: "added as advised", script: damaged + "; echo 'x -text' >.gitattributes; git add --renormalize c/x", want: "a x=\r\n\x00"},
 		{name: "odd name", script: windows + `printf 'e\r\n' >'c/ x` + "\t\n" + `y'`, want: "x\t\ny=e\n a\n dos"},
 		{name: "setting without a value", script: windows + `printf '[core]\nautocrlf\n' >>.git/config`, want: "a\n dos"},
 		{name: "read on another system", script: windows + "git config core.autocrlf false", want: `error: "a": .*core.autocrlf.*`},
@@ -40,15 +44,18 @@ func TestLineEndings(t *testing.T) {
 		},
 		{name: "later attribute", script: fmt.Sprintf(later, "text eol=lf") + cloneAs, want: "a x=\r\n\n\x00"},
 		{name: "unknown attribute", script: fmt.Sprintf(later, "text=false") + cloneAs, want: "a x=\r\n\n\x00"},
-		{name: "damaged by the checkout", script: fmt.Sprintf(later, "text") + cloneAs, want: `error: "x": .*binary.*-text.*`},
-		{name: "encoding", script: utf16 + again, want: `error: "x": .*encoding.*eol=.*`},
+		{name: "damaged by the checkout", script: fmt.Sprintf(later, "text") + cloneAs, want: unknown},
+		{name: "damaged on all systems", script: fmt.Sprintf(later, "text eol=crlf") + cloneAs, want: unknown},
+		{name: "encoding", script: utf16 + again, want: unknown},
 		{name: "encoding with a rule", script: utf16 + "; echo 'x eol=lf' >>.gitattributes" + again, want: "a\n dos\r\n x\x00\n\x00"},
-		{name: "encoding with single bytes", script: latin1 + again, want: `error: "x": .*encoding.*eol=.*`},
-		{name: "ident", script: ident + again, want: `error: "x": .*Id.*eol=.*`},
+		{name: "encoding with CRLF", script: utf16 + "; echo 'x eol=crlf' >>.gitattributes" + again, want: ".* x\x00\r\x00\n\x00"},
+		{name: "encoding as advised", script: utf16 + "; commit; echo 'x -text' >>.gitattributes" + again, want: "a\n dos\r\n x\x00\n\x00"},
+		{name: "encoding with single bytes", script: latin1 + again, want: unknown},
+		{name: "ident", script: ident + again, want: unknown},
 		{name: "ident with a rule", script: ident + "; echo 'x eol=lf' >>.gitattributes" + again, want: "a\n dos\r\n x=.Id: \\w+ ."},
 		{name: "ident without an ID", script: ident + `; printf 'e\r\nf' >c/x`, want: "a\n dos\r\n x=e\nf"},
 		{name: "binary filter", script: filter + "gzip; commit", want: "a\n dos\r\n x"},
-		{name: "text filter", script: filter + "'tr v w'; commit", want: `error: "x": .*-text.*`},
+		{name: "text filter", script: filter + "'tr v w'; commit", want: unknown},
 	} {
 		tt.dir = "../w/c"
 		t.Run(tt.name, tt.run)

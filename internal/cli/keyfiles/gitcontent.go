@@ -2,6 +2,7 @@ package keyfiles
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha1"
 	"crypto/sha256"
 	"errors"
@@ -15,41 +16,39 @@ import (
 type eolReport struct {
 	// index and file describe the content in the index and on the disk: lf, crlf, mixed, none, or binary.
 	index, file string
-	// rule is what Git makes of all attributes: "", -text, text or text=auto. The last two may be followed by eol=lf or
-	// eol=crlf.
+	// rule is what Git makes of the attributes and of core.autocrlf: text, text=auto, -text, or "" if there is none.
 	rule string
+	// eol is lf or crlf if the rule fixes the line endings of each checkout, and otherwise "".
+	eol string
 }
 
-// binary is Git's word for content that is not text, and for the rule that turns conversion off.
+// binary is Git's word for content that is not text.
 const binary = "-text"
 
 var (
-	eolLine = regexp.MustCompile(`(?s)^i/(\S*) +w/(\S*) +attr/([^\t]*?) *\t(.*)$`)
-	// encodedCRLF matches CRLF, also in UTF-16 and UTF-32.
-	encodedCRLF = regexp.MustCompile(`\r\x00*\n`)
+	eolLine = regexp.MustCompile(`(?s)^i/(\S*) +w/(\S*) +attr/(\S*)(?: eol=(\w+))? *\t(.*)$`)
+	// anyCRLF matches CRLF, also in UTF-16 and UTF-32.
+	anyCRLF = regexp.MustCompile(`\r\x00*\n`)
 )
 
 var (
 	errOnlyLineEndings = errors.New("only its line endings differ from Git's; run git config core.autocrlf true, or git add to keep them")
-	errDamaged         = errors.New("it was committed as binary or with mixed line endings, but an attribute now tells Git to convert " +
-		"it\nmark it as -text in .gitattributes, and check it out again")
-	errRewritten = errors.New("it has a filter, an encoding or an $Id$, and its line endings depend on the system\n" +
-		"set eol=lf, eol=crlf or -text for it in .gitattributes, and check it out again")
+	errNotPlainText    = errors.New("its right line endings are unknown, because Git converts them although the file was committed " +
+		"as binary or with mixed ones, or has a filter, an encoding or an $Id$\n" +
+		"mark it as -text in .gitattributes; then run git add --renormalize if the file is right, " +
+		"or check it out again if the commit is")
 )
 
 // value returns the value of a file that Git has listed, given its content on the disk.
 //
-// Its purpose is to undo the CRLF that Git adds to a checkout on Windows. If the file is unchanged in Git, the result is
-// its content or that of the index, which the object ID proves. Other content is converted only if Git reports that it is
-// text and has a rule for conversion; onConversion is then called. No CR is ever added.
+// It undoes the CRLF that Git adds to a checkout on Windows, and never adds a CR. The value of an unchanged file is its
+// content or that of the index, which the object ID proves. Only uncommitted plain text is converted, and only if git add
+// would do the same; onConversion is then called. A file whose right bytes are unknown is refused.
 func (e *entry) value(content []byte, onConversion func()) ([]byte, error) {
 	if err := e.checkFilter(); err != nil {
 		return nil, err
 	}
-	withLF := bytes.ReplaceAll(content, []byte("\r\n"), []byte("\n"))
-	hasEncoding := e.attribute("working-tree-encoding") != ""
-	hasCRLF := len(withLF) < len(content) || (hasEncoding && encodedCRLF.Match(content))
-	if !hasCRLF || e.hasInIndex(content) {
+	if !anyCRLF.Match(content) || e.hasInIndex(content) {
 		return content, nil
 	}
 
@@ -57,39 +56,41 @@ func (e *entry) value(content []byte, onConversion func()) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	mode, eol, _ := strings.Cut(report.rule, " eol=")
-	isOff := mode == "" && !e.git.hasAutoCRLF()
-	isForced := mode == "text" // otherwise, Git spares binary files, and those with CRLF in the index
-	isBinary := report.file == binary && !hasEncoding
-	isSpared := !isForced && (isBinary || report.index == "crlf" || report.index == "mixed")
+	isRewritten := e.isRewritten(content)
+	if isRewritten {
+		report.file = report.index // Git converts the rewritten content, and only the index has that
+	}
 
-	// If a forced rule came after the commit, a checkout may have turned each LF of such a file into CRLF.
-	hasOnlyCRLF := len(content)-len(withLF) == bytes.Count(content, []byte("\n"))
-	isIrreversible := report.index == binary || (report.index == "mixed" && eol != "crlf")
-	mayBeDamaged := isForced && hasOnlyCRLF && isIrreversible && !hasEncoding
-
-	// Git converts what it has made of such a file, so the report and the object ID say little about the file itself.
-	hasFilter := e.attribute("filter") != ""
-	hasID := e.attribute("ident") != "" && bytes.Contains(content, []byte("$Id:"))
-	isRewritten := hasFilter || hasEncoding || hasID
-
-	isCommittedWithLF := e.hasInIndex(withLF)
+	withLF := bytes.ReplaceAll(content, []byte("\r\n"), []byte("\n"))
 	switch {
-	case isOff && isCommittedWithLF: // an edit, or a checkout from Windows that is read in WSL or in a container
+	case report.rule == "" && e.hasInIndex(withLF): // an edit, or a checkout from Windows that is read in WSL or in a container
 		return nil, errOnlyLineEndings
-	case isOff, mode == binary, isSpared, eol == "crlf" && !mayBeDamaged: // the same on all systems
+	case report.rule == "text" && report.index == binary: // the checkout or git add may have damaged it
+		return nil, errNotPlainText
+	case !report.isConvertedText():
 		return content, nil
-	case isCommittedWithLF:
+	case report.eol == "crlf", report.eol == "lf" && isRewritten: // a checkout has these bytes on every system
+		return content, nil
+	case e.hasInIndex(withLF):
 		return withLF, nil
-	case mayBeDamaged:
-		return nil, errDamaged
-	case isBinary, isRewritten && eol == "lf", hasFilter && report.index == binary: // the last is typical of git-crypt
-		return content, nil
-	case isRewritten:
-		return nil, errRewritten
+	case isRewritten, report.index == "mixed": // it may be unchanged, although it matches nothing in the index
+		return nil, errNotPlainText
 	}
 	onConversion()
 	return withLF, nil
+}
+
+// isConvertedText reports whether the file is text in which git add replaces CRLF with LF.
+func (r eolReport) isConvertedText() bool {
+	isCommittedWithCRLF := r.index == "crlf" || r.index == "mixed"
+	converts := r.rule == "text" || (r.rule == "text=auto" && !isCommittedWithCRLF)
+	return converts && r.file != binary
+}
+
+// isRewritten reports whether Git changes more than the line endings between the file and the index.
+func (e *entry) isRewritten(content []byte) bool {
+	hasID := e.attribute("ident") != "" && bytes.Contains(content, []byte("$Id:"))
+	return hasID || e.attribute("filter") != "" || e.attribute("working-tree-encoding") != ""
 }
 
 // attribute returns the value of one of the file's attributes, or "" if it is unspecified or unset.
@@ -119,9 +120,12 @@ func (e *entry) hasInIndex(content []byte) bool {
 		strings.Contains(e.state, fmt.Sprintf("%x", sha256.Sum256(blob)))
 }
 
-// hasAutoCRLF reports whether the configuration gives the rule text=auto to files that have none. The report omits that.
-func (c *checkout) hasAutoCRLF() bool {
-	return !slices.Contains([]string{"", "0", "false", "no", "off"}, strings.ToLower(c.config["core.autocrlf"]))
+// defaultRule returns the rule for files whose attributes give none. Git's report omits it.
+func (c *checkout) defaultRule() string {
+	if slices.Contains([]string{"", "0", "false", "no", "off"}, strings.ToLower(c.config["core.autocrlf"])) {
+		return ""
+	}
+	return "text=auto"
 }
 
 // report returns what Git says about a file. The first call asks about all files, for which Git reads each of them from
@@ -135,7 +139,8 @@ func (c *checkout) report(name string) (eolReport, error) {
 		c.reports = map[string]eolReport{}
 		for _, item := range c.git(nil, args...) {
 			if fields := eolLine.FindStringSubmatch(item); fields != nil {
-				c.reports[fields[4]] = eolReport{index: fields[1], file: fields[2], rule: fields[3]}
+				rule := cmp.Or(fields[3], c.defaultRule())
+				c.reports[fields[5]] = eolReport{index: fields[1], file: fields[2], rule: rule, eol: fields[4]}
 			}
 		}
 	}

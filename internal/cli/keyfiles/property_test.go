@@ -129,7 +129,7 @@ func (v versions) allows(name, value string) bool {
 	case v.disk[name] == v.fresh[name]:
 		return isCommitted || (isKept && isAsCloned)
 	case binaryContent.MatchString(v.disk[name]):
-		return isKept || (isCommitted && value == v.added[name])
+		return isKept
 	case v.cloned[name] != v.added[name]: // with eol=crlf
 		return isKept
 	}
@@ -227,9 +227,9 @@ func TestValuesAgreeWithGit(t *testing.T) {
 		git := askGit(t, root)
 		for name, err := range refusals {
 			isRight := err == nil && git.allows(name, values[name])
-			if errors.Is(err, errDamaged) { // git add would not bring back what was committed
-				isRegular := git.committed[name] == "v\n" || git.committed[name] == "v\r\n"
-				isRight = !isRegular && git.added[name] != git.committed[name] && git.added[name] != git.disk[name]
+			if errors.Is(err, errNotPlainText) { // git add would change the file, although the committed one is not plain text
+				isPlain := git.committed[name] == "v\n" || git.committed[name] == "v\r\n"
+				isRight = !isPlain && git.added[name] != git.disk[name] && git.disk[name] != git.committed[name]
 			} else if errors.Is(err, errOnlyLineEndings) {
 				isRight = git.added[name] == git.disk[name] && git.disk[name] != git.fresh[name]
 			}
