@@ -94,6 +94,10 @@ func needChromium(t *testing.T) {
 	}
 }
 
+// defineMemberError lets scripts fake a member's error. Without these fields, the page would take it for a proxy's.
+const defineMemberError = `window.memberError = (status, fields) =>
+	Response.json({code: 'test', outcome: 'not_applied', ...fields}, {status})`
+
 // newTab opens an empty window. On each page that it opens, scripts run before the page's own.
 func newTab(t *testing.T, width, height int64, scripts ...string) *tab {
 	t.Helper()
@@ -124,7 +128,7 @@ func newTab(t *testing.T, width, height int64, scripts ...string) *tab {
 		}
 	})
 	b.do(chromedp.EmulateViewport(width, height))
-	for _, s := range scripts {
+	for _, s := range append([]string{defineMemberError}, scripts...) {
 		params := page.AddScriptToEvaluateOnNewDocumentParams{Source: s}
 		_, err := chromedp.Call(ctx, page.AddScriptToEvaluateOnNewDocument, params)
 		harness.Must(t, err)

@@ -223,7 +223,7 @@ func TestConsoleChangeRetry(t *testing.T) {
 	revision := deploy(member, numbered("k/", "v", 21))
 	b := newTab(t, 1280, 800, `const direct = fetch;
 		window.fetch = async (url, options) => !window.works && /undo.*start=k/.test(url)
-			? Response.json({code: 'busy', detail: 'too busy'}, {status: 429}) : direct(url, options);`)
+			? memberError(429, {code: 'busy', detail: 'too busy'}) : direct(url, options);`)
 	b.open(fmt.Sprint(member.URL, "/#changes/", revision))
 	b.waitForKey("k/00020", ".warning", "Could not load the values: too busy")
 	b.waitFor("(e => e && (window.works = true, e.click(), true))(" + find("#change button", "Retry") + ")")

@@ -20,7 +20,7 @@ func TestConsoleLive(t *testing.T) {
 	b := newTab(t, 1280, 800, `{
 		const realFetch = fetch;
 		window.fetch = async (url, options) => url.includes('/v1/watch') && !sessionStorage.getItem('accept')
-			? Response.json({code: 'overloaded'}, {status: 429})
+			? memberError(429, {code: 'overloaded'})
 			: realFetch(url, options);
 	}`)
 	b.open(s.Procs[1].URL + "/#keys/color")

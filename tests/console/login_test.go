@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"testing"
 
+	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
 	"pontoon/tests/internal/harness"
@@ -194,6 +195,57 @@ func TestConsoleAddressAfterLogout(t *testing.T) {
 	b.waitForText("#locked", "requires a token")
 	b.open(member.URL + "/#keys/k")
 	b.wantLoggedOut("Your login has ended")
+}
+
+// A login survives a reload of its live page, but neither the browser's error page nor a crash. In the meantime, the
+// user may have logged out at another address.
+func TestConsoleLoginSurvivesOnlyLiveReload(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 1)
+	token := adminToken(s.Procs[1])
+	s.Procs[1].As(token).Put("k", "a stored value")
+	b := newTab(t, 1280, 800, `if (location.protocol === 'http:' && sessionStorage.getItem('likeFirefox')) {
+		sessionStorage.removeItem('likeFirefox');
+		const now = performance.now.bind(performance);
+		performance.now = () => now() + 60_000;
+		performance.getEntriesByType = () => [{fetchStart: 60_000}];
+	}`)
+	b.open(s.Procs[1].URL + "/#keys/k")
+	b.logIn(token)
+	b.waitForText("#content", "a stored value")
+	b.do(chromedp.Reload())
+	b.waitForText("#content", "a stored value")
+
+	s.Kill(1)
+	b.eval("location.reload()")
+	b.waitFor("location.protocol === 'chrome-error:'")
+	s.Start(1)
+	b.do(chromedp.Reload())
+	b.wantLoggedOut("Your login has ended")
+	b.checkLegible()
+
+	// After its error page, Firefox counts the time from the start of the failed attempt.
+	b.logIn(token)
+	b.waitForText("#content", "a stored value")
+	b.eval(`addEventListener('pagehide', () => {
+		sessionStorage.setItem('hiddenAtMs', Date.now() - 30_000);
+		sessionStorage.setItem('likeFirefox', 'true');
+	})`)
+	b.do(chromedp.Reload())
+	b.wantLoggedOut("Your login has ended")
+
+	// A page that crashes gets no pagehide event.
+	b.logIn(token)
+	b.waitForText("#content", "a stored value")
+	b.eval("void (Storage.prototype.setItem = () => {})")
+	b.do(chromedp.Reload())
+	b.wantLoggedOut("Your login has ended")
+
+	b.logIn(token)
+	b.click("#log-out", "Log out")
+	b.waitForText("#locked", "requires a token")
+	b.wantLoggedOut("You have logged out.")
+	b.want("location.hash === '#keys/k'")
 }
 
 // A login after a failover stays at the page's own member if that has recovered. Otherwise, the next form says why.

@@ -33,7 +33,7 @@ func TestConsoleJoiningMember(t *testing.T) {
 	b.eval(editStatus + `
 		const answer = fetch;
 		window.fetch = async (url, options) => url.endsWith('member=3') && window.isLearner
-			? Response.json({code: 'member_silent'}, {status: 504}) : answer(url, options);
+			? memberError(504, {code: 'member_silent'}) : answer(url, options);
 		window.edit = status => {
 			window.isLearner = !window.hasJoined;
 			if (isLearner) Object.assign(status.peers.find(peer => peer.id === 3), {role: 'learner', active: false});
@@ -156,4 +156,22 @@ func TestConsoleAwaitedRestoreStopped(t *testing.T) {
 	b.waitForText("#awaiting", "awaits its restore")
 	member.Kill()
 	b.waitForText("#awaiting", "The member is not responding")
+}
+
+// A member that is waiting for the others says so, and the page continues by itself at the same address.
+func TestConsoleWaitingMember(t *testing.T) {
+	atBothSizes(t, func(t *testing.T, width int64) {
+		needChromium(t)
+		s := harness.NewCluster(t, 2)
+		member := s.Spawn(1)
+		member.WaitForStatus(http.StatusServiceUnavailable, "GET", "/readyz", "")
+		b := newTab(t, width, 800)
+		b.open(s.ClientURL(1) + "/#cluster")
+		b.waitForText("#waiting", "This page continues when the member is ready")
+		b.waitForText("#waiting-reason", "when it has joined a cluster")
+		b.checkLegible()
+		s.Start(2)
+		b.waitForText("#verdict", "members are up")
+		b.wantNoText("not ready yet")
+	})
 }

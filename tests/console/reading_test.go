@@ -7,6 +7,9 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
 )
 
 // atBothSizes runs a test at the width of a desktop, and at that of a phone.
@@ -107,6 +110,42 @@ func TestConsolePartialResults(t *testing.T) {
 	})
 }
 
+// However many keys an undo or an import has left as they were, its result leads to each of them.
+func TestConsoleResultsListAllOmissions(t *testing.T) {
+	atBothSizes(t, func(t *testing.T, width int64) {
+		member := consoleCluster(t, 1).Procs[1]
+		deploy(member, numbered("app/", "old", 1200))
+		revision := deploy(member, numbered("app/", "new", 1200))
+		deploy(member, numbered("app/", "newer", 1100))
+		var lines []string
+		for i := range 60 {
+			key := fmt.Sprintf("lock/%05d", i)
+			member.Want(http.StatusCreated, "PUT", "/v1/kv/"+key+"?ttl=1h", "held")
+			lines = append(lines, `{"key":`+quote(key)+`,"value":"file"}`)
+		}
+		b := newTab(t, width, 800)
+		b.open(fmt.Sprint(member.URL, "/#changes/", revision))
+		b.click("#change button", "Undo")
+		b.click("#ask button[value=Undo]", "")
+		b.waitForText("#undone .warning", "app/00009, 1,090 more keys")
+		b.checkLegible()
+		b.click("#undone button", "Show all 1,100 keys")
+		b.waitForText("#ask h3", "Kept 1,100 keys because of a later change")
+		b.checkLegible()
+		b.click("#ask button", "Show 1,050 more keys")
+		b.waitForKey("app/01099", "p", "app/01099")
+		b.want("document.querySelectorAll('#ask .key').length === 1100")
+		b.click("#ask button", "Close")
+
+		b.click("#to-keys", "")
+		b.preview(exportOf(append(lines, `{"key":"other","value":"file"}`)...))
+		b.click("#ask button[value=Import]", "")
+		b.click("#undone button", "Show all 60 keys")
+		b.click("#ask button", "Show 10 more keys")
+		b.waitForKey("lock/00059", "p", "lock/00059")
+	})
+}
+
 // The deletes of a deploy are not presented as the whole deploy.
 func TestConsoleFilteredChange(t *testing.T) {
 	atBothSizes(t, func(t *testing.T, width int64) {
@@ -159,6 +198,65 @@ func TestConsoleOlderChanges(t *testing.T) {
 	})
 }
 
+// The buttons for paging stay under the pointer, and keep the focus. The page and the filter survive a reload.
+func TestConsolePaging(t *testing.T) {
+	atBothSizes(t, func(t *testing.T, width int64) {
+		member := consoleCluster(t, 1).Procs[1]
+		for i := range 102 {
+			member.Put(fmt.Sprint("folder", i, "/key"), "x")
+		}
+		b := newTab(t, width, 800)
+		b.open(member.URL + "/#recent")
+		waitForPage := func(first int) {
+			t.Helper()
+			b.waitForText("#actions li:first-child", fmt.Sprint("wrote folder", first, "/key"))
+		}
+		waitForPage(101)
+		b.checkLegible()
+		older := b.middleOf("#older", "")
+		newer := b.middleOf("#newer", "")
+		b.clickAt(older, 1)
+		waitForPage(51)
+		b.clickAt(older, 2)
+		waitForPage(1)
+		b.clickAt(older, 1) // there is no older page
+		b.want("document.activeElement.id === 'older' && document.activeElement.ariaDisabled === 'true'")
+		b.checkLegible()
+
+		b.do(chromedp.Reload())
+		waitForPage(1)
+		b.clickAt(newer, 1)
+		waitForPage(51)
+		b.press(kb.Enter)
+		waitForPage(101)
+
+		b.focus("#only-deletes", "")
+		b.press(kb.Tab + kb.Tab + kb.Enter)
+		waitForPage(51)
+		b.click("#actions a", "Details")
+		b.click("#change a", "Recent changes")
+		waitForPage(51)
+		b.do(chromedp.Reload())
+		waitForPage(51)
+
+		b.click("#only-deletes", "")
+		b.do(chromedp.Reload())
+		b.waitForText("#recent-note", "The history has no deletes")
+	})
+}
+
+// An address that selects nothing gets an explanation in the console's own terms.
+func TestConsoleMissingChange(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	revision := deploy(member, numbered("app/", "v", 2))
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#changes/999999")
+	b.waitForText("#change", "This cluster has not reached that revision.")
+	b.open(fmt.Sprint(member.URL, "/#changes/", revision, "?prefix=other"))
+	b.waitForText("#change", "The filter matches no keys in this change.")
+}
+
 // The history of a long value is on the first screen, and leads to the oldest version.
 func TestConsoleHistoryWithinReach(t *testing.T) {
 	atBothSizes(t, func(t *testing.T, width int64) {
@@ -171,6 +269,8 @@ func TestConsoleHistoryWithinReach(t *testing.T) {
 		b.waitForText(".history ins", `"version": 29`)
 		b.want("document.querySelector('#history h2').getBoundingClientRect().bottom < innerHeight")
 		b.checkLegible()
+		b.waitForText(".history li:nth-child(20)", "The previous version is not shown")
+		b.want("!document.querySelector('.history li:nth-child(20) ins')")
 		b.click("#history button", "Show older versions")
 		b.waitForText(".history li:nth-child(30)", `{"version":0,`)
 		b.wantNoText("older versions")

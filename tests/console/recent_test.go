@@ -24,8 +24,10 @@ func adminToken(member *harness.Process) string {
 // createAdmin creates the first token of a cluster, and returns the member with it.
 func createAdmin(member *harness.Process) *harness.Process { return member.As(adminToken(member)) }
 
-// useToken returns a script that logs in with a token.
-func useToken(token string) string { return "sessionStorage.setItem('token', " + quote(token) + ")" }
+// useToken returns a script that logs in with a token, as if a page with that login had just been reloaded.
+func useToken(token string) string {
+	return "sessionStorage.setItem('token', " + quote(token) + "); sessionStorage.setItem('hiddenAtMs', Date.now())"
+}
 
 // undoButton returns an expression for the button in the first row of the recent changes that contains text.
 func undoButton(text string) string {
@@ -178,13 +180,13 @@ func TestConsoleRecentRequests(t *testing.T) {
 	b.click("#only-deletes", "")
 	wantRequests(1)
 
-	b.eval("window.failedAt = performance.now(), held[0].answer(Response.json({detail: 'busy'}, {status: 429}))")
+	b.eval("window.failedAt = performance.now(), held[0].answer(memberError(429, {detail: 'busy'}))")
 	b.waitForText("#recent-error", "Could not load the changes: busy.")
 	b.waitFor("held.length === 2 && held[1].at - failedAt >= 2000")
 
 	b.clickRow("release")
 	b.waitForText("#content", "v214")
-	b.eval("held[1].answer(Response.json({detail: 'busy'}, {status: 429}))")
+	b.eval("held[1].answer(memberError(429, {detail: 'busy'}))")
 	wantRequests(2) // the list is hidden
 
 	b.click("#to-recent", "Recent changes")

@@ -31,7 +31,7 @@ func TestConsoleFolderFailsToLoad(t *testing.T) {
 	member.Put("app/key", "value")
 	b := newTab(t, 1280, 800, `const direct = fetch;
 		window.fetch = async (url, options) => !window.works && /prefix=app.*delimiter/.test(url)
-			? Response.json({code: 'busy', detail: 'too busy'}, {status: 429}) : direct(url, options);`)
+			? memberError(429, {code: 'busy', detail: 'too busy'}) : direct(url, options);`)
 	b.open(member.URL)
 	b.clickRow("app/")
 	b.waitForText("#notice", "Could not open app/: too busy")

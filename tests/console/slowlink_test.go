@@ -87,9 +87,21 @@ func (b *tab) selectOption(selector, text string) {
 // mouseClick clicks in the middle of an element with the mouse. count is 2 for the second click of a double click.
 func (b *tab) mouseClick(selector, text string, count int64) {
 	b.t.Helper()
+	b.clickAt(b.middleOf(selector, text), count)
+}
+
+// middleOf returns the coordinates of the middle of the element that find returns.
+func (b *tab) middleOf(selector, text string) []float64 {
+	b.t.Helper()
 	b.waitFor("window.box = " + find(selector, text) + "?.getBoundingClientRect()")
 	point, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]float64]("[box.x + box.width / 2, box.y + box.height / 2]"))
 	harness.Must(b.t, err)
+	return point
+}
+
+// clickAt is like mouseClick, but clicks whatever is at a point.
+func (b *tab) clickAt(point []float64, count int64) {
+	b.t.Helper()
 	for _, event := range []input.DispatchMouseEventParams{
 		{Type: input.DispatchMouseEventTypeMousePressed},
 		{Type: input.DispatchMouseEventTypeMouseReleased},

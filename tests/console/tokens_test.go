@@ -72,7 +72,7 @@ func TestConsoleTokens(t *testing.T) {
 // A cluster without tokens accepts any text as a token. The page does not pretend that this is a login.
 func TestConsoleLoginWithoutTokens(t *testing.T) {
 	t.Parallel()
-	b := newTab(t, 1280, 800, stopClock) // the message stays
+	b := newTab(t, 1280, 800, "if (sessionStorage.getItem('token')) "+stopClock) // the message after the login stays
 	b.open(consoleCluster(t, 1).Procs[1].URL + "/#login")
 	b.logIn("anything")
 	b.waitForText("#notice", "the same rights as a client without a token")
@@ -88,7 +88,7 @@ func (b *tab) wantNoData(text string) {
 	b.want("!document.documentElement.outerHTML.includes(" + quote(text) + ")")
 }
 
-// A link to another member's console ends the login, so that the Back button finds neither a token nor values.
+// A link to another member's console ends the login, and both consoles say so. Back finds no token and no values.
 func TestConsoleLinkEndsLogin(t *testing.T) {
 	t.Parallel()
 	s := consoleCluster(t, 3)
@@ -96,18 +96,17 @@ func TestConsoleLinkEndsLogin(t *testing.T) {
 	s.Procs[1].As(token).Put("k", "a stored value")
 	b := newTab(t, 1280, 800, `const direct = fetch;
 		window.fetch = async (url, options) => /v1.watch|readyz/.test(url)
-			? Response.json({code: 'unavailable', detail: 'its disk is full'}, {status: 503}) : direct(url, options);`)
+			? memberError(503, {code: 'unavailable', detail: 'its disk is full'}) : direct(url, options);`)
 	b.open(s.Procs[1].URL + "/#keys/k")
 	b.logIn(token)
 	b.waitForText("#content", "a stored value")
 	b.click("#notice a", "member 2")
 	b.waitFor("location.origin === " + quote(s.Procs[2].URL))
-	b.waitForText("#locked", "requires a token")
+	b.wantLoggedOut("a login applies to only one member")
+	b.want("location.hash === '#keys/k'")
 	b.eval("history.back()")
 	b.waitFor("location.origin === " + quote(s.Procs[1].URL))
-	b.waitForText("#locked", "Token")
-	b.want("sessionStorage.length === 0")
-	b.wantNoData("a stored value")
+	b.wantLoggedOut("Your login has ended")
 }
 
 // If the page's member is gone, logging out leads to another member. Without any, the page stays, without its data.
@@ -126,6 +125,7 @@ func TestConsoleLogoutWithoutMember(t *testing.T) {
 	b.waitForText("#notice", "Member 1 was removed")
 	b.click("#log-out", "Log out")
 	b.waitFor("location.hash === '#login' && document.readyState === 'complete'")
+	b.waitForText("#token-error", "You have logged out.")
 
 	b.logIn(token)
 	b.waitForText("#list .row", "a stored value")

@@ -40,7 +40,7 @@ func TestConsoleCountAfterFailure(t *testing.T) {
 		window.fetch = async (url, options) => {
 			if (!window.fails || !/count=true/.test(url)) return direct(url, options);
 			window.hasFailed = true;
-			return Response.json({code: 'busy', detail: 'too busy'}, {status: 429});
+			return memberError(429, {code: 'busy', detail: 'too busy'});
 		};`)
 	b.open(member.URL)
 	b.waitForText("#list .folder", "1 key")

@@ -227,8 +227,8 @@ func TestConsoleUndoLostResponse(t *testing.T) {
 		window.posts = 0;
 		window.fetch = async (url, options) => {
 			if (!/v1.(undo|changes)/.test(url)) return direct(url, options);
-			if (options.signal?.isTimeout) return Response.json({detail: 'has a timeout'}, {status: 400});
-			if (url.includes('/v1/undo') && !plans++) return Response.json({detail: 'busy', hint: 'wait'}, {status: 429});
+			if (options.signal?.isTimeout) return memberError(400, {detail: 'has a timeout'});
+			if (url.includes('/v1/undo') && !plans++) return memberError(429, {detail: 'busy', hint: 'wait'});
 			if (options.method !== 'POST') return direct(url, options);
 			posts++;
 			await direct(url, options);

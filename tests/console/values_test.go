@@ -149,32 +149,3 @@ func TestConsoleLongDifferences(t *testing.T) {
 	b.click("#value button", "Copy")
 	b.waitFor(`window.copied === '{"a":1}'`)
 }
-
-// changedLines finds as few changes as the textbook algorithm for the longest common subsequence.
-func TestConsoleShortestDifferences(t *testing.T) {
-	t.Parallel()
-	b := fakeConsole(t, "small", 1280, 800)
-	b.eval("import('/ui/linediff.js').then(module => window.changedLines = module.changedLines), true")
-	b.waitFor("window.changedLines")
-	got := b.eval(`(() => {
-		const common = (a, b) => {
-			if (!a.length || !b.length) return 0;
-			if (a[0] === b[0]) return 1 + common(a.slice(1), b.slice(1));
-			return Math.max(common(a.slice(1), b), common(a, b.slice(1)));
-		};
-		const texts = Array.from({length: 127}, (_, i) => [...(i + 1).toString(2).slice(1)]); // all with up to 6 lines
-		for (const a of texts) {
-			for (const b of texts) {
-				const changes = changedLines(a, b);
-				const kind = isAdded => changes.filter(change => change.isAdded === isAdded)
-					.map(change => (isAdded ? b : a)[change.index]);
-				const addsUp = [...a, ...kind(true)].sort().join() === [...b, ...kind(false)].sort().join();
-				if (!addsUp || changes.length !== a.length + b.length - 2 * common(a, b)) return a + ' to ' + b;
-			}
-		}
-		return '';
-	})()`)
-	if got != "" {
-		t.Errorf("wrong changes from %s", got)
-	}
-}

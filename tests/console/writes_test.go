@@ -90,7 +90,7 @@ func TestConsoleOutcomes(t *testing.T) {
 	member.Put("app/k", "old")
 	const admin = `{"name":"admin","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`
 	token := harness.Decode[api.Token](t, member.Want(http.StatusCreated, http.MethodPost, "/v1/tokens", admin).Body)
-	b := newTab(t, 1280, 800, failWrites, "sessionStorage.setItem('token', "+quote(token.Token)+")")
+	b := newTab(t, 1280, 800, failWrites, useToken(token.Token))
 	b.open(member.URL + "/#keys/app/k")
 	change := func(button, action string, fill func()) func() {
 		return func() {

@@ -55,7 +55,7 @@ func Handler() http.Handler {
 			return
 		}
 		h.Set("Vary", "Accept")
-		if strings.Contains(r.Header.Get("Accept"), "text/html") {
+		if acceptsHTML(r) {
 			http.ServeFileFS(w, r, embedded, path.Join("ui", r.URL.Path))
 			return
 		}
@@ -63,6 +63,23 @@ func Handler() http.Handler {
 		_, _ = io.WriteString(w, line) // fails if the client has disconnected
 	})
 }
+
+// Before returns a handler for a member that is not ready yet. It serves the console to browsers, and passes all other
+// requests to notReady. The console shows notReady's error, and continues once the member is ready.
+func Before(notReady http.Handler) http.Handler {
+	console := Handler()
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isPage := r.URL.Path == "/" && acceptsHTML(r)
+		isFile := strings.HasPrefix(r.URL.Path, "/ui/")
+		if r.Method == http.MethodGet && (isPage || isFile) {
+			console.ServeHTTP(w, r)
+			return
+		}
+		notReady.ServeHTTP(w, r)
+	})
+}
+
+func acceptsHTML(r *http.Request) bool { return strings.Contains(r.Header.Get("Accept"), "text/html") }
 
 // demoHead is added to the page by DemoHandler. Its script has to run before the others.
 const demoHead = `<link rel="stylesheet" href="/ui/demo.css">

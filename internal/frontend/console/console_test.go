@@ -47,3 +47,29 @@ func TestHandler(t *testing.T) {
 		}
 	}
 }
+
+// A member that is not ready serves the console, but programs and load balancers still get its error.
+func TestBefore(t *testing.T) {
+	h := Before(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
+	for _, row := range []struct {
+		method, path, accept string
+		status               int
+	}{
+		{"GET", "/", "text/html,*/*;q=0.8", 200},
+		{"GET", "/ui/app.js", "*/*", 200},
+		{"GET", "/", "*/*", 503},
+		{"GET", "/readyz", "text/html", 503},
+		{"GET", "/v1/kv/a", "text/html", 503},
+		{"PUT", "/ui/app.js", "*/*", 503},
+	} {
+		r := httptest.NewRequest(row.method, row.path, nil)
+		r.Header.Set("Accept", row.accept)
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, r)
+		if w.Code != row.status {
+			t.Errorf("%s %s with Accept %q returns status %d, want %d", row.method, row.path, row.accept, w.Code, row.status)
+		}
+	}
+}

@@ -437,7 +437,9 @@
   }
 
   function serveWatch(query, signal) {
-    return new Response(new ReadableStream({start: stream => startWatch(stream, query, signal)}), {headers: jsonHeaders()});
+    return new Response(new ReadableStream({start: stream => startWatch(stream, query, signal)}), {
+      headers: jsonHeaders(),
+    });
   }
 
   // startWatch writes the changes since the requested revision to a stream, and then each new change.
@@ -549,8 +551,8 @@
     if (path === '/v1/changes') return serveChanges(query);
     if (path === '/v1/kv') return serveList(query);
     if (path.startsWith('/v1/kv/')) {
- return serveKey(query.get('key') ?? path.slice('/v1/kv/'.length), query, method, options);
-}
+      return serveKey(query.get('key') ?? path.slice('/v1/kv/'.length), query, method, options);
+    }
     return serveClusterChange(path, method, options.body && JSON.parse(options.body));
   }
 

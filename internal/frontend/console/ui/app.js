@@ -42,6 +42,7 @@ const electionIntervalMs = 150; // replaces updateIntervalMs while there is no l
 const maxElectionMs = 10000; // after this, the cluster probably has no majority, and may have none for a long time
 const memberListIntervalMs = 30000;
 const searchDelayMs = 100;
+const serviceUnavailable = 503;
 
 const isOpen = view => !$(`${view}-view`).hidden;
 
@@ -108,7 +109,8 @@ const shortcuts = {
 };
 
 function onKeyDown(event) {
-  if (!$('locked').hidden || !$('awaiting').hidden || document.querySelector('dialog[open]')) return;
+  if (!$('locked').hidden || !$('awaiting').hidden || !$('waiting').hidden) return;
+  if (document.querySelector('dialog[open]')) return;
   const {key, target} = event;
   const hasControl = event.ctrlKey || event.metaKey;
   const isTyping = /INPUT|TEXTAREA|SELECT/.test(target.tagName) && target.type !== 'radio';
@@ -198,6 +200,7 @@ function draw() {
 async function update() {
   if (!currentMember.status) {
     await loadRights();
+    $('waiting').hidden = true;
     dropIgnoredToken();
     if (!$('locked').hidden) showView(); // the member has finally been able to check the token
   }
@@ -238,6 +241,7 @@ function drawAwaitedRestore(isAwaited) {
 async function onUpdateError(error) {
   if (error.silent) setText($('awaiting-error'), 'The member is not responding. Check that it is running.');
   else drawAwaitedRestore(error.code === 'awaiting_restore');
+  if (!error.silent) $('waiting').hidden = true;
   if (error.code === 'awaiting_restore') return;
   const isBug = !error.silent && !error.status;
   if (isBug) reportError(error);
@@ -252,6 +256,14 @@ async function onUpdateError(error) {
   if (error.status >= 500 && sessionStorage.getItem('token')) {
     showLoginForm(`This token could not be checked, and may be wrong: ${explainError(error)} This page keeps trying.`);
   }
+  drawWaiting(error);
+}
+
+// drawWaiting replaces the views with the reason why the member does not serve them yet, for example because it is
+// waiting for the other members.
+function drawWaiting(error) {
+  if (error.status === serviceUnavailable && $('locked').hidden) $('waiting').hidden = false;
+  setText($('waiting-reason'), `Reason: ${explainError(error)}`);
 }
 
 // failOver switches to a member that responds to a request for probePath. reason is the problem with the current one,

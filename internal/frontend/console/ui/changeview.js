@@ -8,6 +8,7 @@ import {describeKeys} from './keylist.js';
 import {$, el, explainError, plural, query, warning} from './lib.js';
 import {treeLoaded} from './loading.js';
 import {interruptLongRead, longRead} from './longread.js';
+import {mayReadAll} from './rights.js';
 import {undoChange} from './undo.js';
 
 /** @import {Plan, Source} from './keylist.js' */
@@ -85,7 +86,7 @@ async function load(request) {
  */
 function describe(plan, request, source) {
   const action = plan.change;
-  if (!action) return [el('p', {}, 'This change has no keys that you may read.')];
+  if (!action) return [el('p', {}, describeNoKeys(request))];
 
   const title = el('h1', {}, `Revision ${revisionsOf(action)}`);
   const undo = el('button', {className: 'needs-contact', hidden: !mayUndo(action)}, 'Undo');
@@ -104,6 +105,15 @@ function describe(plan, request, source) {
   const effect = isSeries ? 'had the same value before and after these revisions' : 'kept the same value';
   if (sameCount > 0) parts.push(el('p', {className: 'quiet'}, `${plural(sameCount, 'key')} ${effect}.`));
   return parts;
+}
+
+/**
+ * @param {string} request
+ * @returns {string}
+ */
+function describeNoKeys(request) {
+  const keys = mayReadAll() ? 'keys' : 'keys that you may read';
+  return request.includes('&') ? `The filter matches no ${keys} in this change.` : `This change has no ${keys}.`;
 }
 
 /**
@@ -142,6 +152,7 @@ function describeHidden(action, request) {
  */
 function describeFailure(error, request) {
   if (error.code === 'revision_compacted') return [warning('This change is no longer in the history.')];
+  if (error.code === 'future_revision') return [warning('This cluster has not reached that revision.')];
   const retry = el('button', {onclick: () => load(request)}, 'Retry');
   return [warning(`Could not load the change: ${explainError(error)}`), retry];
 }

@@ -1,19 +1,29 @@
 // Draws the differences between two lists of lines: the changed lines, and enough of the others to tell where they are.
 
-import {el, escapeInvisible, plural} from './lib.js';
-import {changedLines} from './linediff.js';
+import {el, escapeInvisible, plural, warning} from './lib.js';
+import {Comparer} from './linediff.js';
+import {findMarks} from './marks.js';
+import {escapeStrayBytes} from './text.js';
+
+/** @import {Block} from './linediff.js' */
+/** @typedef {{before: string, after: string}} Replacement */
 
 /**
  * @typedef {object} Line
  * @property {string} text
  * @property {'del' | 'ins' | 'div'} tag div for an unchanged line
- * @property {string} [other] the line that it replaces, or that replaces it
+ * @property {Replacement} [replacement] shared with the line that it replaces, or that replaces it
  */
 
 const contextLines = 3; // on each side of a change
 const expansionFactor = 100; // how many times as many lines a click shows
 const maxRunLength = 1000; // longer parts of a line are abridged
 const keptRunLength = 100; // characters at each end of an abridged part
+
+const inexactLines =
+  'The comparison has given up, because there are too many differences: some lines that are shown as removed and ' +
+  'added have not changed.';
+const inexactMarks = 'The comparison within lines has given up: some marks include text that has not changed.';
 
 /**
  * drawLines returns the elements for at most limit changed lines, and a button that shows more. It returns no elements
@@ -23,31 +33,33 @@ const keptRunLength = 100; // characters at each end of an abridged part
  * @param {number} limit
  * @returns {HTMLElement[]}
  */
-export const drawLines = (before, after, limit) => drawPart(mergeLines(before, after), limit);
+export function drawLines(before, after, limit) {
+  const comparer = new Comparer();
+  const elements = drawPart(mergeLines(before, after, comparer.compare(before, after)), limit);
+  return comparer.hasGivenUp ? [warning(inexactLines), ...elements] : elements;
+}
 
 /**
  * mergeLines returns all lines of both lists in order. In a block of changes, the removed lines come first.
  * @param {string[]} before
  * @param {string[]} after
+ * @param {Block[]} blocks
  * @returns {Line[]}
  */
-function mergeLines(before, after) {
-  const changes = changedLines(before, after);
-  const removed = new Set(changes.filter(change => !change.isAdded).map(change => change.index));
-  const added = new Set(changes.filter(change => change.isAdded).map(change => change.index));
+function mergeLines(before, after, blocks) {
   /** @type {Line[]} */
   const lines = [];
-  for (let x = 0, y = 0; x < before.length || y < after.length; x++, y++) {
-    /** @type {string[]} */
-    const oldBlock = [];
-    /** @type {string[]} */
-    const newBlock = [];
-    while (removed.has(x)) oldBlock.push(before[x++]);
-    while (added.has(y)) newBlock.push(after[y++]);
-    for (const [i, text] of oldBlock.entries()) lines.push({text, tag: 'del', other: newBlock[i]});
-    for (const [i, text] of newBlock.entries()) lines.push({text, tag: 'ins', other: oldBlock[i]});
-    if (x < before.length) lines.push({text: before[x], tag: 'div'});
+  let next = 0; // the first line of before that is not in lines yet
+  for (const {oldStart, oldEnd, newStart, newEnd} of blocks) {
+    const removed = before.slice(oldStart, oldEnd);
+    const added = after.slice(newStart, newEnd);
+    const replacements = removed.slice(0, added.length).map((text, i) => ({before: text, after: added[i]}));
+    for (const text of before.slice(next, oldStart)) lines.push({text, tag: 'div'});
+    for (const [i, text] of removed.entries()) lines.push({text, tag: 'del', replacement: replacements[i]});
+    for (const [i, text] of added.entries()) lines.push({text, tag: 'ins', replacement: replacements[i]});
+    next = oldEnd;
   }
+  for (const text of before.slice(next)) lines.push({text, tag: 'div'});
   return lines;
 }
 
@@ -60,12 +72,22 @@ function drawPart(lines, limit) {
   const changes = firstChanges(lines, limit);
   if (!changes.size) return [];
   const shown = withContext(lines, changes);
+  const comparer = new Comparer();
+  /** @type {Map<Replacement, Block[]>} both lines of a replacement need its marks */
+  const marks = new Map();
+  /** @type {(replacement: Replacement) => Block[]} */
+  const marksOf = replacement => {
+    const found = marks.get(replacement) ?? findMarks(comparer, replacement.before, replacement.after);
+    marks.set(replacement, found);
+    return found;
+  };
   /** @type {HTMLElement[]} */
   const elements = [];
   for (const [i, line] of lines.entries()) {
-    if (shown.has(i)) elements.push(drawLine(line));
+    if (shown.has(i)) elements.push(drawLine(line, marksOf));
     else if (i === 0 || shown.has(i - 1)) elements.push(el('div', {className: 'gap'}, '⋯'));
   }
+  if (comparer.hasGivenUp) elements.unshift(warning(inexactMarks));
 
   const changeCount = lines.filter(line => line.tag !== 'div').length;
   const moreCount = Math.min(changeCount, limit * expansionFactor) - changes.size;
@@ -133,31 +155,31 @@ function withContext(lines, changes) {
 }
 
 /**
- * drawLine marks the part in which a line differs from its counterpart, so that it can be found in a long line.
+ * drawLine marks the parts in which a line differs from its counterpart, so that they can be found in a long line.
  * @param {Line} line
+ * @param {(replacement: Replacement) => Block[]} marksOf
  * @returns {HTMLElement}
  */
-function drawLine({text, tag, other}) {
-  if (other === undefined) return el(tag, {}, ...abridge(text));
-  const own = [...text]; // code points, so that no character is split
-  const theirs = [...other];
-  const shorter = Math.min(own.length, theirs.length);
-  let head = 0;
-  while (head < shorter && own[head] === theirs[head]) head++;
-  let tail = 0;
-  while (head + tail < shorter && own.at(-1 - tail) === theirs.at(-1 - tail)) tail++;
-
-  const end = own.length - tail;
-  const mark = el('mark', {}, ...abridge(escapeInvisible(own.slice(head, end).join(''))));
-  return el(tag, {}, ...abridge(own.slice(0, head).join('')), mark, ...abridge(own.slice(end).join('')));
+function drawLine({text, tag, replacement}, marksOf) {
+  const element = el(tag);
+  let next = 0; // the offset of the text that is not in element yet
+  for (const mark of replacement ? marksOf(replacement) : []) {
+    const [start, end] = tag === 'del' ? [mark.oldStart, mark.oldEnd] : [mark.newStart, mark.newEnd];
+    const marked = el('mark', {}, ...abridge(escapeInvisible(text.slice(start, end))));
+    element.append(...abridge(text.slice(next, start)), marked);
+    next = end;
+  }
+  element.append(...abridge(text.slice(next)));
+  return element;
 }
 
 /**
  * abridge replaces the middle of a long text with a button that shows it.
- * @param {string} text
+ * @param {string} part
  * @returns {(Node | string)[]}
  */
-function abridge(text) {
+function abridge(part) {
+  const text = escapeStrayBytes(part);
   if (text.length <= maxRunLength) return [text];
   const characters = [...text];
   const start = characters.splice(0, keptRunLength).join('');

@@ -2,6 +2,7 @@
 
 import {drawLines, revealButton} from './difflines.js';
 import {el, formatSize, narrowScreen} from './lib.js';
+import {escapeStrayBytes, textOf} from './text.js';
 
 const maxShownBytes = 64 << 10; // how much of a value is shown as strings or hex
 const maxSummaryLength = 90;
@@ -13,6 +14,8 @@ export function bytesOf(entry, maxBytes = Infinity) {
   const decoded = atob(entry.value_b64 || '');
   return Uint8Array.from(decoded.slice(0, maxBytes), char => char.charCodeAt(0));
 }
+
+export const haveSameValue = (a, b) => a.value === b.value && a.value_b64 === b.value_b64;
 
 // isLong reports whether a value is too long to be shown completely as strings or hex.
 const isLong = entry => bytesOf(entry, maxShownBytes + 1).length > maxShownBytes;
@@ -30,7 +33,7 @@ export function isJSON(entry) {
 // Otherwise it returns ''. Either entry may be null.
 export function brokenJSONReason(before, after) {
   if (!before || !after || !isJSON(before)) return '';
-  if (after.value === undefined) return 'The value is binary';
+  if (after.value === undefined) return 'The value is not UTF-8';
   try {
     JSON.parse(after.value);
     return '';
@@ -39,12 +42,10 @@ export function brokenJSONReason(before, after) {
   }
 }
 
-// isBinary reports whether a value is not UTF-8, or has control characters other than white space and escape. The
-// encoding alone is not enough, because small protobuf messages are often valid UTF-8.
-export const isBinary = entry => entry.value === undefined || /[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(entry.value);
+export const isBinary = entry => textOf(entry) === null;
 
-// isPlain reports whether a text field would preserve a value. Text fields replace carriage returns.
-export const isPlain = entry => !isBinary(entry) && !entry.value.includes('\r');
+// isPlain reports whether a text field would preserve a value. Text fields replace carriage returns and stray bytes.
+export const isPlain = entry => textOf(entry) === entry.value && !entry.value.includes('\r');
 
 // bestFormat returns the format in which a value is easiest to read: text, json or hex.
 export function bestFormat(entry) {
@@ -55,7 +56,7 @@ export function bestFormat(entry) {
 // asText returns a value in the format text, json or hex. The text of a binary value is its strings, one per line.
 export function asText(entry, format = bestFormat(entry)) {
   if (format === 'json') return indentJSON(entry.value);
-  if (format === 'text' && !isBinary(entry)) return entry.value;
+  if (format === 'text' && !isBinary(entry)) return escapeStrayBytes(textOf(entry));
   const lines = format === 'hex' ? hexLines(bytesOf(entry, maxShownBytes)) : stringsOf(entry);
   if (isLong(entry)) lines.push('… only the first 64 KiB are shown');
   return lines.join('\n');
@@ -64,8 +65,9 @@ export function asText(entry, format = bestFormat(entry)) {
 // summarizeValue returns the beginning of an entry's value, on one line.
 export function summarizeValue(entry) {
   if (isBinary(entry)) return `binary, ${formatSize(bytesOf(entry).length)}`;
-  const start = entry.value.slice(0, maxSummaryLength).replace(/\s+/g, ' ');
-  return entry.value.length > maxSummaryLength ? `${start}…` : start;
+  const text = textOf(entry);
+  const start = escapeStrayBytes(text.slice(0, maxSummaryLength)).replace(/\s+/g, ' ');
+  return text.length > maxSummaryLength ? `${start}…` : start;
 }
 
 // stringsOf returns the runs of at least three printable characters. Shorter runs are mostly tags and lengths.
@@ -132,14 +134,14 @@ function jsonLines(text) {
 }
 
 // resemblesJSON reports whether a value begins like a JSON object, array or string, even if it is not valid.
-const resemblesJSON = entry => !isBinary(entry) && /^\s*[{["]/.test(entry.value);
+const resemblesJSON = entry => !isBinary(entry) && /^\s*[{["]/.test(textOf(entry));
 
 // splitterFor returns one function that splits all the entries into lines, so that equal parts yield equal lines.
 // Commas are ignored only if all values are valid JSON, because a comma may be what breaks a value.
 function splitterFor(entries) {
   if (entries.every(isJSON)) return entry => indentJSON(entry.value).replaceAll(',\n', '\n').split('\n');
-  if (entries.some(isJSON) && entries.every(resemblesJSON)) return entry => jsonLines(entry.value);
-  return entry => (isBinary(entry) ? stringsOf(entry) : entry.value.split('\n'));
+  if (entries.some(isJSON) && entries.every(resemblesJSON)) return entry => jsonLines(textOf(entry));
+  return entry => (isBinary(entry) ? stringsOf(entry) : textOf(entry).split('\n'));
 }
 
 const note = text => el('p', {className: 'quiet'}, text);
@@ -147,8 +149,7 @@ const note = text => el('p', {className: 'quiet'}, text);
 // diff returns elements that show how two versions differ, at first with at most maxLines changed lines. One of the
 // versions may be null.
 export function diff(before, after, maxLines = maxShownDiffLines) {
-  const isSame = before && after && before.value === after.value && before.value_b64 === after.value_b64;
-  if (isSame) return [note('Written again with the same value')];
+  if (before && after && haveSameValue(before, after)) return [note('Written again with the same value')];
 
   const entries = [before, after].filter(Boolean);
   if (!entries.some(isBinary)) return diffLines(before, after, maxLines);
@@ -165,7 +166,14 @@ function diffLines(before, after, maxLines) {
   const lines = drawLines(before ? split(before) : [], after ? split(after) : [], maxLines);
   const binaries = entries.filter(isBinary);
   if (binaries.some(isLong)) return [...lines, note('Binary: only the strings in the first 64 KiB are compared')];
-  if (lines.length) return binaries.length ? [...lines, note('Binary: only the readable strings are shown')] : lines;
+  if (lines.length) return [...lines, ...describeEncoding(entries)];
   if (entries.length === 1) return [el(after ? 'ins' : 'del', {}, summarizeValue(entries[0]))];
   return [note(binaries.length ? 'Binary: only unreadable bytes differ' : 'Only the formatting differs')];
+}
+
+// describeEncoding returns a note if the lines of a difference are not exactly those of the values.
+function describeEncoding(entries) {
+  if (entries.some(isBinary)) return [note('Binary: only the readable strings are shown')];
+  const hasStrayBytes = entries.some(entry => entry.value === undefined);
+  return hasStrayBytes ? [note('Bytes that are not UTF-8 are shown as escapes, such as \\xff')] : [];
 }

@@ -2,10 +2,11 @@
 // the focus never gets lost.
 
 // ---- Repeated presses. The second one could hit a button that has only just appeared, or has just been enabled again.
+// The buttons for paging are meant to be pressed repeatedly.
 
 /** @param {Event} event */
 function ignoreOnButton(event) {
-  if (!(event.target instanceof Element && event.target.closest('button'))) return;
+  if (!(event.target instanceof Element && event.target.closest('button:not(#pages *)'))) return;
   event.preventDefault();
   event.stopPropagation();
 }

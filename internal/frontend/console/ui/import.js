@@ -23,7 +23,7 @@ export async function importKeys() {
     try {
       const result = await applyPlan(`${request}&base=${plan.base}`, {body: file});
       const text = `Imported ${plural(result.put, 'key')} from ${file.name}.`;
-      showResult(result, text, result.put ? 'Undo this import' : '', describeOmissions(plan));
+      showResult(result, text, result.put ? 'Undo this import' : '', describeOmissions(plan, loaderFor(file, plan)));
       return;
     } catch (error) {
       if (error.code !== 'precondition_failed') {
@@ -84,12 +84,17 @@ async function loadPlan(file) {
   }
 }
 
-// confirmPlan shows a plan below the failure of the previous one, and reports whether the user wants to apply it.
-async function confirmPlan(file, plan, failure) {
-  const load = (start, isWanted) => {
-    const path = `/v1/undo?${request}&${query({dry_run: true, base: plan.base, start})}`;
+// loaderFor returns a function that reads a plan again, from a key on.
+function loaderFor(file, {base}) {
+  return (start, isWanted) => {
+    const path = `/v1/undo?${request}&${query({dry_run: true, base, start})}`;
     return longRead(path, isWanted, {method: 'POST', body: file});
   };
+}
+
+// confirmPlan shows a plan below the failure of the previous one, and reports whether the user wants to apply it.
+async function confirmPlan(file, plan, failure) {
+  const load = loaderFor(file, plan);
   const view = el('div', {id: 'undo-plan'}, ...(plan.warnings ?? []).map(warning), ...describeEffects(plan, load));
   const refusal = refusalOf(plan);
   const actions = refusal ? [] : ['Import'];

@@ -35,14 +35,31 @@ const maxShownFolders = 10;
  * @returns {HTMLElement[]}
  */
 export function describeKeys(plan, source) {
-  const groups = source.headings
-    .filter(([name]) => plan[name].count > 0)
-    .map(([name, heading]) => ({name, title: heading(plural(plan[name].count, 'key'))}));
+  const groups = groupsOf(plan, source);
   // The first group may fill the screen, so the totals and the warnings come before it.
   const totals = groups.length > 1 ? [el('p', {}, groups.map(({title}) => `${title}.`).join(' '))] : [];
   const check = new JSONCheck(plan, source);
-  const checkedSource = {...source, load: check.load};
-  return [...totals, check.view, ...groups.map(({name, title}) => new Group(plan, checkedSource, name).draw(title))];
+  return [...totals, check.view, ...describeGroups(plan, {...source, load: check.load})];
+}
+
+/**
+ * describeGroups is like describeKeys, but returns only the groups that have a heading in source.
+ * @param {Plan} plan
+ * @param {Source} source
+ * @returns {HTMLElement[]}
+ */
+export const describeGroups = (plan, source) =>
+  groupsOf(plan, source).map(({name, title}) => new Group(plan, source, name).draw(title));
+
+/**
+ * @param {Plan} plan
+ * @param {Source} source
+ * @returns {{name: GroupName, title: string}[]}
+ */
+function groupsOf(plan, {headings}) {
+  return headings
+    .filter(([name]) => plan[name].count > 0)
+    .map(([name, heading]) => ({name, title: heading(plural(plan[name].count, 'key'))}));
 }
 
 // JSONCheck collects the warnings about invalid JSON from all values that are loaded, and says how many keys are left.

@@ -1,8 +1,8 @@
 // Logging in and out. The token changes only together with a reload, so that no data, dialog or request of one token
 // is left when the page uses another one.
 //
-// A page that the tab returns to cannot tell whether the user has logged out since. Each address has its own storage,
-// and a page from the back/forward cache may read an outdated copy of it. So such a page ends its login.
+// A login passes only from a live page to the page that directly replaces it, as in a reload. Any other page cannot
+// tell whether the user has logged out since, because each address has its own storage. So it ends the login.
 
 import {ask} from './dialog.js';
 import {drafts, keepDraftsForReload} from './editor.js';
@@ -14,13 +14,18 @@ import {interruptWatch} from './subscription.js';
 
 const probeTimeoutMs = 7000;
 
-// explanations says why the page begins with the login form. The reason is in the address, as in #login/moved, or in
-// the state of the history entry.
+const interruption = 'Your login has ended, because this tab has left the page or could not reload it. Log in again.';
+
+// explanations says why the page begins with the login form. The address has the reason, and optionally the view to
+// show after the next login, as in #login/moved/keys/config.
 const explanations = new Map([
-  ['returned', 'Your login has ended, because this tab has left the page. Log in again.'],
+  ['interrupted', interruption],
   ['moved', 'The previous member is unavailable, and a login applies to only one member. Enter your token again.'],
   ['rejected', 'Your token does not work, and the previous member is unavailable. Log in with another token.'],
 ]);
+
+// After a logout, the address has the reason "out". It does not lock the page, because some keys may be public.
+const followsLogout = location.hash.split('/', 2).join('/') === '#login/out';
 
 const tokenInput = /** @type {HTMLInputElement} */ ($('token'));
 
@@ -45,6 +50,7 @@ function removeData() {
   document.body.classList.add('locked');
   for (const dialog of document.querySelectorAll('dialog')) dialog.close();
   removedViews.append(...document.querySelectorAll('#keys-view, #cluster-view, #awaiting, #notice, #undone, dialog'));
+  $('waiting').hidden = true;
   interruptWatch();
 }
 
@@ -53,7 +59,7 @@ function removeData() {
  * @param {string} error
  */
 export function showLoginForm(error) {
-  setText($('token-error'), error);
+  setText($('token-error'), error || (followsLogout ? 'You have logged out.' : ''));
   if (!$('locked').hidden) return;
   $('locked').hidden = false;
   $('keys-view').hidden = true;
@@ -125,8 +131,17 @@ async function logOut() {
     drafts.clear();
   }
   tokenInput.value = '';
-  endLogin('');
-  if (await isOwnConsoleUp('#login')) location.reload();
+  endLogin('You have logged out.');
+  if (await isOwnConsoleUp('#login/out')) reloadWithReason('out');
+}
+
+/**
+ * reloadWithReason loads the same view again, and tells the new page why the login has ended.
+ * @param {string} reason
+ */
+function reloadWithReason(reason) {
+  window.history.replaceState(null, '', `#login/${reason}/${location.hash.slice(1) || 'keys'}`);
+  location.reload();
 }
 
 // dropIgnoredToken ends a login that has no effect: a cluster without tokens accepts any text, and the token
@@ -144,25 +159,20 @@ function drawButtons() {
 }
 
 /**
- * onNoticeClick ends the login if this tab follows a link to the console of another member. If there are unsaved edits,
- * the link opens another tab instead.
+ * onNoticeClick opens the console of another member in another tab if there are unsaved edits.
  * @param {MouseEvent} event
  */
-function onNoticeClick({target, ctrlKey, metaKey, shiftKey}) {
-  const opensOtherTab = ctrlKey || metaKey || shiftKey;
-  const isOtherConsole = target instanceof HTMLAnchorElement && target.origin !== location.origin;
-  if (!isOtherConsole || opensOtherTab || !sessionStorage.getItem('token')) return;
-  target.target = drafts.size ? '_blank' : '';
-  if (!drafts.size) endLogin('A login applies to only one member, so this one has ended.');
+function onNoticeClick({target}) {
+  if (target instanceof HTMLAnchorElement) target.target = drafts.size ? '_blank' : '';
 }
 
 const hasHadLogin = () => !!(initialToken || sessionStorage.getItem('token'));
 
 // onPageHide removes what a page from the back/forward cache must not show, even for a moment. It also tells the next
-// page at this address that its token is from an earlier one.
+// page at this address until when the login was live.
 function onPageHide() {
   tokenInput.value = '';
-  if (sessionStorage.getItem('token')) sessionStorage.setItem('left', 'true');
+  if (sessionStorage.getItem('token')) sessionStorage.setItem('hiddenAtMs', String(Date.now()));
   if (hasHadLogin()) removeData();
 }
 
@@ -172,32 +182,36 @@ function onPageHide() {
  */
 function onPageShow({persisted}) {
   if (!persisted || !hasHadLogin()) return;
-  window.history.replaceState('returned', '');
   sessionStorage.removeItem('token');
   drafts.clear();
-  location.reload();
+  reloadWithReason('interrupted');
 }
 
-// isReturn reports whether Back or Forward has loaded this page, or the tab is back from another origin. A tab that
-// the browser had unloaded to save memory reports the same type of navigation as Back.
-function isReturn() {
+// replacesLivePage reports whether the previous page with the login was hidden after this page was requested. If the
+// tab has shown anything in between, even the browser's error page, the request has come later. A page that has
+// crashed, or that was copied to another tab, has left no time at all.
+//
+// The start of the navigation would not do, because Firefox keeps that of the failed attempt after its error page.
+function replacesLivePage() {
   const [navigation] = /** @type {PerformanceNavigationTiming[]} */ (performance.getEntriesByType('navigation'));
-  if (Reflect.get(document, 'wasDiscarded')) return false;
-  const isFromSameOrigin = !!Reflect.get(window, 'navigation')?.activation?.from;
-  const wasElsewhere = !!sessionStorage.getItem('left') && !isFromSameOrigin;
-  return navigation?.type === 'back_forward' || (navigation?.type === 'navigate' && wasElsewhere);
+  const hiddenForMs = Date.now() - Number(sessionStorage.getItem('hiddenAtMs'));
+  return hiddenForMs >= 0 && hiddenForMs < performance.now() - navigation?.fetchStart;
 }
 
-// start ends a login that this page must not continue, before the first request. The address of the login form also
-// ends an earlier login at this member, which a logout at another one cannot reach.
+// takeReason removes the reason for the login form from the address, and returns it, or '' if there is none.
+function takeReason() {
+  const [, reason, ...view] = location.hash.split('/');
+  if (!isLoginAddress() || !reason) return '';
+  window.history.replaceState(null, '', `#${view.join('/') || 'login'}`);
+  return reason;
+}
+
+// start ends a login that this page must not continue, before the first request.
 function start() {
-  if (isLoginAddress()) sessionStorage.removeItem('token');
-  let reason = isLoginAddress() ? location.hash.split('/')[1] : window.history.state;
-  if (isReturn() && sessionStorage.getItem('token')) reason = 'returned';
-  sessionStorage.removeItem('left');
-  window.history.replaceState(null, '');
-  const explanation = explanations.get(reason);
-  if (explanation) endLogin(explanation);
+  const isInterrupted = !!sessionStorage.getItem('token') && !replacesLivePage();
+  sessionStorage.removeItem('hiddenAtMs');
+  const explanation = explanations.get(takeReason());
+  if (explanation || isInterrupted) endLogin(explanation ?? interruption);
 }
 
 start();

@@ -69,9 +69,11 @@ function consoleLinks() {
   const removedOther = removedMember() && removedMember() !== currentMember.id;
   if (removedOther) others.unshift([currentMember.id, currentMember.url]);
   const up = others.filter(([id]) => hasLostContact() || isUp(id));
+  // A login does not follow the link, so the other console has to say why it asks again; see login.js.
+  const hash = sessionStorage.getItem('token') ? `#login/moved/${location.hash.slice(1)}` : location.hash;
   const intro = up.length > 0 ? ' Try ' : ' No other member is known to be up. If one is running, try ';
   return (up.length > 0 ? up : others).flatMap(([id, url], i) => [
     i > 0 ? ' or ' : intro,
-    el('a', {href: `${url}/${location.hash}`}, `member ${memberName(id)}`),
+    el('a', {href: `${url}/${hash}`}, `member ${memberName(id)}`),
   ]);
 }

@@ -19,8 +19,8 @@ const state = {
   shownVersion: '', // the result of currentVersion when the rows were requested
   // pages has an item for each step back from the newest rows: the last revision of the page, and the first revisions
   // of the actions on newer pages. Such an action can begin before that revision, and must not appear again in part.
-  pages: [],
-  olderPage: null, // the item for the next step
+  pages: window.history.state?.pages ?? [],
+  olderPage: null, // the item for the next step, or null if the page is loading or is the last one
 };
 
 const onlyDeletes = () => $('only-deletes').checked;
@@ -81,26 +81,46 @@ function updateNow() {
 // showPage replaces the rows with those of the last of the pages, or with the newest rows if there are no pages.
 function showPage(pages) {
   state.pages = pages;
+  state.olderPage = null;
+  rememberPage();
   drawRows([]);
-  $('newer').hidden = !pages.length;
-  $('older').hidden = true;
+  drawPageButtons();
   setText($('recent-note'), 'Loading…');
   updateNow();
 }
 
+// rememberPage stores the page and the filter in the browser's current history entry, where they survive a reload.
+function rememberPage() {
+  window.history.replaceState({pages: state.pages, onlyDeletes: onlyDeletes()}, '');
+}
+
+// drawPageButtons never hides or disables just one button, because the other would move, or the focus would be lost.
+function drawPageButtons() {
+  $('pages').hidden = !state.pages.length && !state.olderPage && !$('pages').contains(document.activeElement);
+  $('newer').ariaDisabled = !state.pages.length;
+  $('older').ariaDisabled = !state.olderPage;
+}
+
+$('only-deletes').checked = !!window.history.state?.onlyDeletes;
 $('only-deletes').onchange = () => showPage([]);
-$('newer').onclick = () => showPage(state.pages.slice(0, -1));
-$('older').onclick = () => showPage([...state.pages, state.olderPage]);
-$('pages').onclick = () => $('recent').focus(); // the button has disappeared
+$('newer').onclick = () => {
+  if (state.pages.length) showPage(state.pages.slice(0, -1));
+};
+$('older').onclick = () => {
+  if (state.olderPage) showPage([...state.pages, state.olderPage]);
+};
+addEventListener('hashchange', rememberPage);
+drawPageButtons();
 
 function draw({items, since}) {
   const isOnNewerPage = action => state.pages.some(page => page.newer.has(action.first_revision));
   drawRows(items.filter(action => !isOnNewerPage(action)));
-  state.olderPage = {
+  const olderPage = {
     revision: Math.min(...items.map(action => action.last_revision)) - 1,
     newer: new Set(rows.keys()),
   };
-  $('older').hidden = items.length < maxRows;
+  state.olderPage = items.length < maxRows ? null : olderPage;
+  drawPageButtons();
   setText($('recent-error'), '');
   const end = items.length < maxRows ? describeEnd(items.length + state.pages.length, since) : '';
   setText($('recent-note'), `${end} Keys with leases, such as locks, are not listed.`);

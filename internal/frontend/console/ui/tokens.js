@@ -1,7 +1,19 @@
 // Listing, creating and revoking tokens.
 
 import {ask, askAndSend, field, showForCopying, waitFor} from './dialog.js';
-import {el, formatDuration, formatSize, getJSON, keyText, plural, refusal, sendRequest, toKey, tokenTarget, warning} from './lib.js';
+import {
+  el,
+  formatDuration,
+  formatSize,
+  getJSON,
+  keyText,
+  plural,
+  refusal,
+  sendRequest,
+  toKey,
+  tokenTarget,
+  warning,
+} from './lib.js';
 import {endLogin} from './login.js';
 import {parseSeconds, rights} from './rights.js';
 

@@ -60,7 +60,7 @@ const emptyMessages = {
   locked: () => [el('h2', {}, describeScopes())],
   none: () => [
     el('h2', {}, 'No matching keys'),
-    el('p', {}, 'The search finds keys that contain this text, in all folders.'),
+    el('p', {}, 'The search looks at the names of the keys in all folders, but not at their values.'),
   ],
   first: () => [
     el('h1', {}, 'No keys yet'),

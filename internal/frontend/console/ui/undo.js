@@ -117,7 +117,7 @@ class UndoDialog {
   output = el('div', {id: 'undo-plan', role: 'status', tabIndex: -1, autofocus: true});
   failure = el('p', {id: 'undo-failure', className: 'warning', role: 'alert'});
   plannedRequest = null; // the request that applies the plan on the screen, or null if there is nothing to apply
-  omissions = ''; // what that plan leaves as it is
+  omissions = []; // the elements that show what that plan leaves as it is
   lookedUpAction = null; // the action of that plan, if the member has chosen it
   generation = 0; // increases with each choice and when the dialog closes, so that earlier responses are ignored
   picker; // a ChangePicker, or an object with fields and a read method that never asks for a lookup
@@ -241,9 +241,10 @@ class UndoDialog {
   // drawPlan shows a plan. The member recomputes exactly this plan from the request and the plan's base.
   drawPlan(plan, request) {
     const fullRequest = this.withOverwrite(request);
-    const content = describePlan(plan, loaderFor(fullRequest, plan));
+    const load = loaderFor(fullRequest, plan);
+    const content = describePlan(plan, load);
     if (describeFilter(request)) content.unshift(el('p', {}, describeFilter(request)));
-    this.omissions = describeOmissions(plan);
+    this.omissions = describeOmissions(plan, load);
     if (plan.not_atomic) {
       const text = 'This plan is too large for one transaction. Run this command, which saves the old values first:';
       this.draw([warning(text), ...describeCommand(['undo'], fullRequest), ...content]);
@@ -301,8 +302,8 @@ function selectionOf(request) {
 
 // showResult shows the result of an undo, an import or a delete until the user dismisses it. Unless reverseLabel is
 // empty, it offers to reverse it. The console applies only atomic plans, so the revisions contain no changes by other
-// clients. omissions says what was left out.
-export function showResult(result, text, reverseLabel, omissions = '') {
+// clients. omissions are the elements that show what was left out.
+export function showResult(result, text, reverseLabel, omissions = []) {
   const change = revisionsOf({first_revision: result.first_revision, last_revision: result.revision});
   const reverse = el(
     'button',
@@ -310,7 +311,7 @@ export function showResult(result, text, reverseLabel, omissions = '') {
     reverseLabel,
   );
   const dismiss = el('button', {onclick: () => $('undone').replaceChildren()}, 'Dismiss');
-  $('undone').replaceChildren(el('p', {}, text), omissions && warning(omissions), reverseLabel && reverse, dismiss);
+  $('undone').replaceChildren(el('p', {}, text), ...omissions, reverseLabel && reverse, dismiss);
 }
 
 // applyPlan applies a plan, however long that takes, unless one of its keys has changed since the user saw it. options
