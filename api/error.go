@@ -29,6 +29,9 @@ type Error struct {
 	// Line of an import that stopped it, from 1, and the result of the lines before it.
 	Line    int       `json:"line,omitempty"`
 	Applied *Imported `json:"applied,omitempty"`
+
+	// ClusterID is the cluster to which CurrentRevision belongs, as in [List].
+	ClusterID string `json:"-"`
 }
 
 // Error omits the title of an error from a member, because the detail makes it redundant. Other errors, which have no

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// ClusterHeader is the response header in which lists and watches name the cluster that has answered, as in
-// [Status].ClusterID. Revisions of different clusters are unrelated, so a client that sees another ID must list again.
-// A missing header says nothing about the cluster.
+// ClusterHeader is the response header in which lists, watches and errors with a CurrentRevision name the cluster that
+// has answered, as in [Status].ClusterID. Revisions of different clusters are unrelated, so a client that sees another
+// ID must list again. A missing header says nothing about the cluster.
 const ClusterHeader = "Kv-Cluster"
 
 // KeyTarget returns the percent-encoded path and query of a request for a key. options may be nil.

@@ -92,8 +92,8 @@ func (m *mirror) position() position {
 	return m.mu.position
 }
 
-// await waits until the mirror has passed a position or is no longer updated, and returns false after a timeout. It receives
-// from changed, so call take next.
+// await waits until the mirror has passed a position or is no longer updated, and returns false after a timeout. It
+// receives from changed, so call take next.
 func (m *mirror) await(target position, timeout <-chan time.Time) bool {
 	for open := true; open && !m.position().hasPassed(target); {
 		select {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -41,6 +42,11 @@ func TestWatchInOtherCluster(t *testing.T) {
 		"gaps allowed": {
 			WatchOptions{AllowGaps: true},
 			[]member{inCluster("A", first), inCluster("B", next), all},
+			[]string{"8 a", "3 c", "3 forbidden"},
+		},
+		"alternating clusters": {
+			WatchOptions{AllowGaps: true},
+			[]member{inCluster("A", first), inCluster("C", next), all},
 			[]string{"8 a", "3 c", "3 forbidden"},
 		},
 		"upgrade":   {WatchOptions{}, []member{first, inCluster("A", next)}, []string{"8 a", "9 b", "9 forbidden"}},
@@ -125,4 +131,32 @@ func TestFollowForgetsWritesToOtherCluster(t *testing.T) {
 			t.Errorf("the latest write is at revision %d, want none", written)
 		}
 	})
+}
+
+// A lock's waiter tries again if its watch reaches another cluster than the one in which the lock was taken.
+func TestLockInOtherCluster(t *testing.T) {
+	const own = `{"key":"l/","lease":"5","create_revision":7,"mod_revision":7}`
+	const older = `{"key":"l/1","lease":"1","create_revision":3,"mod_revision":3}`
+	created := responds(201, own)
+	taken := inCluster("A", failsWith(api.CodePreconditionFailed, ""))
+	queued := inCluster("A", responds(200, `{"revision":7,"items":[`+own+`,`+older+`]}`))
+	quiet := inCluster("B", streamsAndWaits())
+	tooEarly := inCluster("B", failsWith(api.CodeFutureRevision, ""))
+	empty := inCluster("B", responds(200, `{"revision":9}`))
+	released := failsWith(api.CodeLeaseNotFound, "")
+	first := inCluster("B", responds(200, `{"revision":7,"items":[`+own+`]}`))
+	for name, responses := range map[string][]member{
+		"higher revision":          {taken, quiet, created, first},
+		"lower revision":           {taken, tooEarly, created, first},
+		"held by a client of etcd": {created, queued, quiet, empty, released, created, first},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, f := newFake(t, then(responses...))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if _, err := c.Lock(ctx, "l/", nil); err != nil {
+				t.Errorf("%s: Lock returned %v after the requests %q, want the lock", name, err, f.asked())
+			}
+		})
+	}
 }

@@ -115,6 +115,7 @@ func (r *request) readError(resp *http.Response, body io.Reader) error {
 	}
 	var e Error
 	if json.Unmarshal(text, &e) == nil && e.Code != "" && e.Outcome != "" {
+		e.ClusterID = resp.Header.Get(api.ClusterHeader)
 		return &e
 	}
 	if !r.isOtherMemberError(resp, text) {

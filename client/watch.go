@@ -34,8 +34,8 @@ type WatchOptions struct {
 	// available; it then replaces everything that was returned before.
 	Initial bool
 	From    int64 // first revision to return; the default is the next one
-	// ClusterID is the cluster to which From belongs, from an earlier [api.List] or [api.Change]. The default is the
-	// cluster that responds first.
+	// ClusterID is the cluster to which From belongs, from an earlier [api.List], [api.Change] or [Error]. The default
+	// is the cluster that responds first.
 	ClusterID string
 
 	// AllowGaps makes the watch continue if changes are no longer available, instead of returning an
@@ -76,9 +76,12 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 			r.cluster = &w.cluster
 			previous := w.cluster
 			err := c.send(ctx, &r)
-			if isOtherCluster(previous, w.cluster) { // none of this cluster's changes has been returned
+			if isOtherCluster(previous, w.cluster) {
+				// No change of this cluster has been returned, so the watch can start over in whichever responds next.
+				// If it insisted on this one, a load balancer that alternates between two would keep it spinning.
 				w.from = 0
 				w.missing = 1
+				w.cluster = ""
 			}
 			switch {
 			case w.stopped:
