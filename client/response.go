@@ -26,7 +26,7 @@ func (f foreignResponse) Error() string { return string(f) }
 
 // foreignError returns the error for a response that no member has sent. text is the beginning of its body.
 func foreignError(resp *http.Response, text []byte) error {
-	description := "HTTP " + resp.Status + ", but not from a member"
+	description := "HTTP " + resp.Status + ", but not from a member (check the proxy)" // many programs print no hint
 	if len(text) > 0 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/plain") {
 		line, _, _ := strings.Cut(excerpt(text), "\n")
 		description += ": " + line
@@ -95,6 +95,9 @@ var identifiers = map[string]string{
 
 // requiredField returns a field that a member's JSON response always has, or "" if any object may be one.
 func (r *request) requiredField() string {
+	if r.path == loginPath {
+		return "token"
+	}
 	name := strings.TrimPrefix(r.path, "/v1/")
 	isList := name == "members" || name == "leases" || name == "tokens" || name == "backups"
 	if isList && r.isRead() {

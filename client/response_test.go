@@ -40,6 +40,7 @@ func TestProxyResponseIsNoResponse(t *testing.T) {
 		"txn":          func(ctx context.Context, c *Client) error { return errorOf(c.Txn(ctx, Txn{})) },
 		"backup":       func(ctx context.Context, c *Client) error { return errorOf(c.Backup(ctx, io.Discard, nil)) },
 		"lease":        func(ctx context.Context, c *Client) error { return errorOf(c.Lease(ctx, time.Minute)) },
+		"login":        func(ctx context.Context, c *Client) error { return errorOf(c.Login(ctx, "user", "password")) },
 		"renew":        do(http.MethodPut, "/v1/leases/1"),
 		"revoke":       do(http.MethodDelete, "/v1/leases/1"),
 		"create token": do(http.MethodPost, "/v1/tokens"),
@@ -62,8 +63,8 @@ func TestProxyResponseIsNoResponse(t *testing.T) {
 				if !IsTemporary(err) || e.Code != "" || e.Status != 0 {
 					t.Fatalf("%s with the page %+v returned %v, want no response", name, page, err)
 				}
-				if !strings.Contains(err.Error(), "HTTP "+strconv.Itoa(page.Status)) || !strings.Contains(e.Hint, "proxy") {
-					t.Errorf("%s with the page %+v returned %q and %q, want the status and the proxy", name, page, err, e.Hint)
+				if !strings.Contains(err.Error(), "HTTP "+strconv.Itoa(page.Status)) || !strings.Contains(err.Error(), "proxy") {
+					t.Errorf("%s with the page %+v returned %q, want the status and the proxy", name, page, err)
 				}
 			})
 		}
