@@ -79,7 +79,8 @@ type RestoreOptions struct {
 // restore the entire backup again; [api.Error].Applied has what was already written. o may be nil.
 //
 // A cluster that is waiting for a restore opens with exactly the keys and tokens of this backup. It first lets
-// the lost cluster's locks expire, which can take a minute. With Awaited, that time is added to the timeout.
+// the lost cluster's locks expire, which can take a minute. With Awaited, that time is added to Options.Timeout,
+// but a deadline of ctx must allow for it.
 func (c *Client) Restore(ctx context.Context, backup io.Reader, o *RestoreOptions) (done api.Imported, err error) {
 	if len(c.endpoints) > 1 { // the backup can be sent only once
 		if _, err := c.AwaitsRestore(ctx); err != nil {
