@@ -204,7 +204,8 @@ func TestConsoleRecentRow(t *testing.T) {
 	b := newTab(t, 1280, 800, `const direct = fetch;
 		const items = [{first_revision: 2, last_revision: 9, written: 2, prefix: 'locks/', undo: '',
 			time: '2020-01-02T10:00:00', last_time: '2020-01-02T10:05:00'}];
-		window.fetch = async (url, options) => url.includes('/v1/changes') ? Response.json({items}) : direct(url, options);`)
+		window.fetch = async (url, options) =>
+			url.includes('/v1/changes') ? Response.json({items}, {headers: {'Kv-Revision': 9}}) : direct(url, options);`)
 	b.open(member.URL)
 	b.waitForText("#actions li", "from 2020-01-02 10:00:00 until 2020-01-02 10:05:00")
 	b.waitFor("!" + undoButton("locks/") + ".checkVisibility()")

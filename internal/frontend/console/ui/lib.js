@@ -214,7 +214,8 @@ function isMemberSuccess(path, options, response) {
   const returnsNothing = options.method === 'DELETE' || path === '/v1/leader';
   if (returnsNothing) return response.status === 204;
   const type = response.headers.get('Content-Type') ?? '';
-  return type.includes(path.startsWith('/v1/') ? 'json' : 'text/plain');
+  const returnsJSON = path.startsWith('/v1/') || path.endsWith('.json');
+  return type.includes(returnsJSON ? 'json' : 'text/plain');
 }
 
 let clusterID; // of the cluster that this page shows
