@@ -86,6 +86,55 @@ func TestConsoleDifferenceGivesUp(t *testing.T) {
 	b.checkLegible()
 }
 
+// The page responds between the hard differences of a change, and between those of the plans for an undo and an import.
+func TestConsolePlanDifferencesTakeTurns(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	random := rand.New(rand.NewPCG(uint64(*differenceSeed), 0))
+	newValue := func() string { // short enough that one response has the values of both keys
+		var value strings.Builder
+		for range 25_000 {
+			fmt.Fprintf(&value, "%x", random.IntN(16))
+		}
+		return value.String()
+	}
+	deploy(member, map[string]string{"a": newValue(), "b": newValue()})
+	revision := deploy(member, map[string]string{"a": newValue(), "b": newValue()})
+	b := newTab(t, 1280, 800, `new MutationObserver(() => {
+		for (const group of document.querySelectorAll('.group')) {
+			group.hasPaused ||= group.querySelectorAll('ins').length === 1;
+		}
+	}).observe(document, {subtree: true, childList: true})`)
+	wantPause := func(view string) {
+		t.Helper()
+		b.waitFor("document.querySelectorAll('" + view + " .group ins').length === 2")
+		b.want("document.querySelector('" + view + " .group').hasPaused")
+	}
+	b.open(fmt.Sprint(member.URL, "/#changes/", revision))
+	wantPause("#change")
+	b.click("#change button", "Undo")
+	wantPause("#ask")
+	b.click("#ask button", "Cancel")
+	b.preview(exportOf(`{"key":"a","value":"`+newValue()+`"}`, `{"key":"b","value":"`+newValue()+`"}`))
+	wantPause("#ask")
+}
+
+// A line with very many changes begins with a few of them, and leads to the whole line.
+func TestConsoleManyChangesInOneLine(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	after := strings.Repeat("call(new);", 1000) + "end"
+	member.Put("k", strings.Repeat("call(old);", 1000)+"end")
+	member.Put("k", after)
+	b := newTab(t, phoneWidth, 800)
+	b.open(member.URL + "/#keys/k")
+	b.waitFor("document.querySelectorAll('.history ins mark').length === 100")
+	b.checkLegible()
+	b.click(".history ins button", "Show 900 more changes")
+	b.waitFor("document.querySelectorAll('.history ins mark').length === 1000")
+	b.want("document.querySelector('.history ins').textContent === " + quote(after))
+}
+
 // Each change in a long line has its own mark, and a byte that is not UTF-8 does not make a text binary.
 func TestConsoleReadableDifferences(t *testing.T) {
 	atBothSizes(t, func(t *testing.T, width int64) {

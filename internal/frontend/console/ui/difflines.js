@@ -16,7 +16,8 @@ import {escapeStrayBytes} from './text.js';
  */
 
 const contextLines = 3; // on each side of a change
-const expansionFactor = 100; // how many times as many lines a click shows
+const maxShownMarks = 100; // of one line, at first
+const expansionFactor = 100; // how many times as many lines or marks a click shows
 const maxRunLength = 1000; // longer parts of a line are abridged
 const keptRunLength = 100; // characters at each end of an abridged part
 
@@ -161,16 +162,37 @@ function withContext(lines, changes) {
  * @returns {HTMLElement}
  */
 function drawLine({text, tag, replacement}, marksOf) {
-  const element = el(tag);
-  let next = 0; // the offset of the text that is not in element yet
-  for (const mark of replacement ? marksOf(replacement) : []) {
-    const [start, end] = tag === 'del' ? [mark.oldStart, mark.oldEnd] : [mark.newStart, mark.newEnd];
+  const marks = (replacement ? marksOf(replacement) : []).map(mark =>
+    tag === 'del' ? {start: mark.oldStart, end: mark.oldEnd} : {start: mark.newStart, end: mark.newEnd},
+  );
+  return el(tag, {}, drawMarks(text, 0, marks, maxShownMarks));
+}
+
+/**
+ * drawMarks returns a line from an offset on. After limit marks, it ends with a button that shows more.
+ * @param {string} text
+ * @param {number} offset
+ * @param {{start: number, end: number}[]} marks those after the offset
+ * @param {number} limit
+ * @returns {DocumentFragment}
+ */
+function drawMarks(text, offset, marks, limit) {
+  const fragment = new DocumentFragment();
+  let next = offset; // the offset of the text that is not in fragment yet
+  for (const {start, end} of marks.slice(0, limit)) {
     const marked = el('mark', {}, ...abridge(escapeInvisible(text.slice(start, end))));
-    element.append(...abridge(text.slice(next, start)), marked);
+    fragment.append(...abridge(text.slice(next, start)), marked);
     next = end;
   }
-  element.append(...abridge(text.slice(next)));
-  return element;
+  const rest = marks.slice(limit);
+  if (rest.length) {
+    const nextLimit = maxShownMarks * expansionFactor;
+    const label = ` … Show ${plural(Math.min(rest.length, nextLimit), 'more change')}`;
+    fragment.append(revealButton(label, () => [drawMarks(text, next, rest, nextLimit)]));
+  } else {
+    fragment.append(...abridge(text.slice(next)));
+  }
+  return fragment;
 }
 
 /**

@@ -6,6 +6,7 @@
 
 import {brokenJSONReason, diff} from './formats.js';
 import {el, explainError, keyOf, keyPath, keyText, parentsOf, plural, toKey, warning} from './lib.js';
+import {drawInTurn} from './turns.js';
 
 /** @typedef {'create' | 'overwrite' | 'delete' | 'keep' | 'leased'} GroupName */
 /** @typedef {{current?: string, current_b64?: string, current_leased?: boolean}} Current */
@@ -263,8 +264,8 @@ class Group {
       if (!values) continue;
       const [before, after] = versionsOf(values, this.source);
       const warnings = warns ? warnOfBrokenJSON(values, this.source) : [];
-      const lines = diff(before, after, before && after ? maxChangedLines : undefined);
-      row.output.replaceChildren(...warnings, ...describeLease(values), ...lines);
+      const maxLines = before && after ? maxChangedLines : undefined;
+      drawInTurn(row.output, () => [...warnings, ...describeLease(values), ...diff(before, after, maxLines)]);
       row.isPending = false;
     }
   }

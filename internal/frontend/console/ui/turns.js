@@ -1,6 +1,6 @@
 // Drawing in turns, so that the page keeps responding while it compares many large values.
 
-import {sleep} from './lib.js';
+import {el, sleep} from './lib.js';
 
 const maxTurnMs = 50;
 
@@ -9,11 +9,12 @@ const waiting = new Map();
 
 /**
  * drawInTurn replaces the content of output with the result of draw. Quick work is done before the page is painted.
- * The caller must add output to the page without waiting: an element that is not there at its turn is skipped.
+ * An element that is not in the page at its turn costs nothing, unless it appears later.
  * @param {HTMLElement} output
  * @param {() => Node[]} draw
  */
 export function drawInTurn(output, draw) {
+  output.replaceChildren(el('p', {className: 'quiet'}, 'Comparing…'));
   if (!waiting.size) queueMicrotask(drawAll);
   waiting.set(output, draw);
 }
@@ -28,8 +29,23 @@ async function drawAll() {
     waiting.delete(output);
     try {
       if (output.isConnected) output.replaceChildren(...draw());
+      else drawOnceShown(output, draw);
     } catch (error) {
       reportError(error); // the other elements must still get their turn
     }
   }
+}
+
+/**
+ * drawOnceShown gives an element another turn if it appears, as the content of a dialog does when that opens.
+ * @param {HTMLElement} output
+ * @param {() => Node[]} draw
+ */
+function drawOnceShown(output, draw) {
+  const observer = new ResizeObserver(() => {
+    if (!output.isConnected) return;
+    observer.disconnect();
+    drawInTurn(output, draw);
+  });
+  observer.observe(output);
 }
