@@ -53,13 +53,19 @@ func TestRecipes(t *testing.T) {
 	r.await("cat reloaded # → reload app")
 	watch.Kill()
 
+	r.member.Put("files/app.env", "PORT=1\nMODE=live\n")
+	watch = r.start("watch --list files/")
+	r.await("cat app.env reloaded # → PORT=1\n# → MODE=live\n# → restart app")
+	watch.Kill()
+
 	server := r.start("register services/web/a")
 	r.await(r.take("ls --values services/web/"))
 	harness.WriteFile(t, r.dir, "upstream.sh", r.take("upstream web"))
 	r.start("sh upstream.sh")
 	r.await("cat web.conf # → upstream web {…server 10.0.0.4:8080;…}\ncat reloaded # → nginx -s reload")
 	server.Kill()
-	r.await("pontoon del services/web/a; grep server web.conf # → server 127.0.0.1:1 down;")
+	r.run("pontoon del services/web/a") // instead of waiting for its TTL
+	r.await("grep server web.conf # → server 127.0.0.1:1 down;")
 
 	r.start("lock locks/mail")
 	r.await(r.take("get locks/mail"))
