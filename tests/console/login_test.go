@@ -248,6 +248,22 @@ func TestConsoleLoginSurvivesOnlyLiveReload(t *testing.T) {
 	b.want("location.hash === '#keys/k'")
 }
 
+// A page that Chromium has loaded in advance does not continue the login that it finds in the tab when it is shown.
+// Chromium never does that in a tab that a test controls, so the test replays the moment when the page is shown.
+func TestConsolePrerenderedPageEndsLogin(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	token := adminToken(member)
+	member.As(token).Put("k", "a stored value")
+	b := newTab(t, 1280, 800)
+	b.open(member.URL + "/#keys/k")
+	b.waitForText("#locked", "requires a token")
+	b.waitFor("sessionStorage.setItem('token', " + quote(token) + "), document.dispatchEvent(new Event('prerenderingchange'))")
+	b.want("!sessionStorage.getItem('token')")
+	b.do(chromedp.Reload())
+	b.wantLoggedOut("")
+}
+
 // A login after a failover stays at the page's own member if that has recovered. Otherwise, the next form says why.
 func TestConsoleLoginAfterFailover(t *testing.T) {
 	t.Parallel()

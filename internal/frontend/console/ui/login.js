@@ -225,4 +225,7 @@ $('log-in').onclick = async () => {
 $('notice').onclick = onNoticeClick;
 addEventListener('pagehide', onPageHide);
 addEventListener('pageshow', onPageShow);
+// Chromium may load the page in advance, while the user is still typing its address. start has then ended the login
+// only in a copy of the storage, which the browser discards when it shows the page.
+document.addEventListener('prerenderingchange', () => sessionStorage.removeItem('token'));
 drawButtons();
