@@ -100,11 +100,12 @@ func TestConsolePlanDifferencesTakeTurns(t *testing.T) {
 	}
 	deploy(member, map[string]string{"a": newValue(), "b": newValue()})
 	revision := deploy(member, map[string]string{"a": newValue(), "b": newValue()})
-	b := newTab(t, 1280, 800, `new MutationObserver(() => {
+	// A task with the priority of the user's input has to run between the two differences.
+	b := newTab(t, 1280, 800, `new MutationObserver(() => scheduler.postTask(() => {
 		for (const group of document.querySelectorAll('.group')) {
 			group.hasPaused ||= group.querySelectorAll('ins').length === 1;
 		}
-	}).observe(document, {subtree: true, childList: true})`)
+	}, {priority: 'user-blocking'})).observe(document, {subtree: true, childList: true})`)
 	wantPause := func(view string) {
 		t.Helper()
 		b.waitFor("document.querySelectorAll('" + view + " .group ins').length === 2")

@@ -45,7 +45,7 @@ function drawOnceShown(output, draw) {
   const observer = new ResizeObserver(() => {
     if (!output.isConnected) return;
     observer.disconnect();
-    drawInTurn(output, draw);
+    setTimeout(drawInTurn, 0, output, draw); // otherwise all elements that appear together would be drawn in one task
   });
   observer.observe(output);
 }
