@@ -47,6 +47,7 @@ type request struct {
 	header              http.Header
 	body                []byte
 	stream              io.Reader     // instead of body; can be read only once
+	sendAsPost          bool          // see asPost
 	repeatable          bool          // a retry does no harm
 	finalCode           api.Code      // an error with this code is the result, even if it is temporary
 	long                bool          // an attempt may take longAttemptTimeout, even beyond Options.Timeout
@@ -115,10 +116,10 @@ func (r *request) String() string {
 
 func (r *request) isRead() bool { return r.method == http.MethodGet || r.method == http.MethodHead }
 
-// asPost returns a read in the form that etcd's client URL requires.
+// asPost returns a read in the form that etcd's client URL requires. It remains a read, with the response of a read.
 func (r *request) asPost() *request {
 	post := *r
-	post.method = http.MethodPost
+	post.sendAsPost = true
 	post.query = strings.TrimPrefix(r.query+"&"+api.ReadOption, "&")
 	return &post
 }
@@ -423,7 +424,11 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 	if r.query != "" {
 		target += "?" + r.query
 	}
-	req, err := http.NewRequestWithContext(ctx, r.method, target, nil)
+	method := r.method
+	if r.sendAsPost {
+		method = http.MethodPost
+	}
+	req, err := http.NewRequestWithContext(ctx, method, target, nil)
 	if err != nil {
 		return err
 	}
@@ -448,7 +453,7 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 		return transportError(endpoint, err)
 	}
 	defer resp.Body.Close()
-	if r.isRead() && resp.Header.Get(api.ReadWithHeader) == http.MethodPost {
+	if r.isRead() && !r.sendAsPost && resp.Header.Get(api.ReadWithHeader) == http.MethodPost {
 		// The client does not remember this response, because the next request may reach an older member.
 		_, _ = io.CopyN(io.Discard, resp.Body, maxErrorBytes) // only so that the connection can be reused
 		return c.roundTrip(ctx, creds, r.asPost(), endpoint, timer)
