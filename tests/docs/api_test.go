@@ -66,6 +66,9 @@ func (p *docProxy) serve(t *testing.T, target string) string {
 		lines := p.mu.lines
 		p.mu.Unlock()
 		x := &docExchange{method: r.Method, path: r.URL.EscapedPath()}
+		if x.path == "/v1/kv/" { // api/openapi.json describes this form under the path with the key
+			x.path += r.URL.Query().Get("key")
+		}
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
 		r = r.WithContext(ctx)

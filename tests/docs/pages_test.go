@@ -193,7 +193,7 @@ func TestGuidesNameThisVersion(t *testing.T) {
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
 	"(?:docker|kubectl|&& helm) .*$|^(?:curl|etcdctl|consul|cosign|helm|sha256sum|systemctl|useradd) .*$|" +
-	"`(?:age |aws |etcdctl|etcdutl|consul|helm|systemctl|--max-time|--path-as-is|--set|--wait)[^`]*`")
+	"`(?:age |aws |etcdctl|etcdutl|consul|helm|systemctl|--max-time|--path-as-is|--uid|git |--set|--wait)[^`]*`")
 
 // TestReadmeNames checks that the flags and environment variables in the documents exist.
 func TestReadmeNames(t *testing.T) {
