@@ -8,7 +8,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// header is what Handshake adds to a message. See peer for the meaning of its fields.
+// header is what Handshake adds to a message. position is the sender's current position, and accepted is the latest of
+// the receiver's sessions that the sender has accepted. The last three fields are the sender's offer: the receiver
+// accepts session offered if it is the incarnation in receiver, and if its disk contains seen.
 type header struct {
 	// About the sender:
 	member   uint64 // differs from the message's From if the message is forwarded

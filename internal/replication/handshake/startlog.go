@@ -42,8 +42,12 @@ func (l StartLog) Position() Position {
 	return Position{Incarnation: latest.Incarnation, Writes: l.Writes}
 }
 
-// Contains reports whether the disk has every write that the member had synced at position p. A position that is older
-// than all recorded starts counts as contained.
+// Contains reports whether the disk has every write that the member had synced at position p. It does not if p's
+// incarnation is missing from the log, or has ended on this disk with fewer writes: the disk is then a copy from before
+// that start or from before that write.
+//
+// A position that is older than all recorded starts counts as contained. The log keeps only maxStarts starts, so such a
+// position is not evidence of a rollback, and must not make a healthy member retire.
 func (l StartLog) Contains(p Position) bool {
 	end := l.Writes // where the incarnation of start ended on this disk
 	for _, start := range slices.Backward(l.Starts) {
@@ -55,17 +59,23 @@ func (l StartLog) Contains(p Position) bool {
 	return true
 }
 
-// maxClock is the latest plausible time: members reject incarnations that are a century ahead of their own clocks.
+// maxClock is the latest plausible time. Restart ignores a clock that is beyond it, because incarnations never
+// decrease, and members reject proposals whose incarnation is a century ahead of their own clocks. A single start with
+// such a clock could otherwise keep the member from forwarding writes, even after the clock was corrected.
 var maxClock = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // Restart returns the start log with one more start. It does not change l. The result must be on disk before the member
-// sends a message.
+// sends a message. Otherwise, after a crash, peers would have seen an incarnation that the disk lacks, and the member
+// would retire although it has lost nothing.
 //
-// An incarnation must never be used twice: a lost position would look like a contained one, and members would mistake
-// new batches of commands for old ones. The new incarnation is therefore higher than all in l, and higher than seen,
-// the member's latest incarnation in the replicated data. Because the disk may have been rolled back, it is also at
-// least the current Unix time in milliseconds. A wrong clock may show the same time at two starts, so a random number
-// below 2^16 is added.
+// An incarnation must never be used twice, for two reasons. A position that was lost in a rollback would look like a
+// contained one. And the incarnation is part of the ID of each batch of commands that the member proposes, so the state
+// machine would skip new batches as duplicates of old ones.
+//
+// The new incarnation is therefore higher than all in l, and higher than seen, the member's latest incarnation in the
+// replicated data. A rollback may have removed later incarnations from both, so the new one is also at least the
+// current Unix time in milliseconds. A wrong clock may show the same time at two starts, so a random number below 2^16
+// is added.
 func (l StartLog) Restart(seen uint64, now time.Time, random uint64) StartLog {
 	next := max(l.Position().Incarnation, seen) + 1
 	if now.Before(maxClock) {
