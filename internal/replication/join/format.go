@@ -12,9 +12,11 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
-// Builds with formats 12 and 13 look the same to their peers, and so do their snapshots while the history is empty. A
-// member that guessed wrong would compute other checksums than its cluster. So a member without data joins only if a
-// peer tells it the format, and a lost file "format" is recovered from the checksums in the log.
+// A cluster's format is the version of the data encoding with which it was created. Each member keeps that number in
+// the file "format". Builds with formats 12 and 13 look the same to their peers, and so do their snapshots while the
+// history is empty. But the format affects the checksums with which members compare their data, so a member that
+// guessed wrong would be found to have diverged from its cluster. A member without data therefore joins only if a peer
+// tells it the format, and the advice for a lost file "format" comes from the checksums in the log.
 
 var errUnknownFormat = errors.New("this member cannot determine the format of the cluster's data")
 

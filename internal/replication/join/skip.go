@@ -27,8 +27,12 @@ var skipTask = logging.Task{
 	Grace:   logging.ElectionGrace,
 }
 
-// SkipRevisions opens a cluster that was created with --bump-revision, and returns when it is open or ctx ends. Only the
-// leader proposes the skip: to a member whose clock is a moment behind, another member's skip would look like a wrong
+// SkipRevisions opens a cluster that was created with --bump-revision, and returns when it is open or ctx ends.
+//
+// Such a cluster starts from a snapshot of a lost one, whose clients may have seen later revisions. So that it does not
+// use those revisions again, it refuses clients until it has skipped ahead to a revision that is derived from the
+// clock. The skip must be a log entry, because the members must create identical states, and their clocks differ. Only
+// the leader proposes it: to a member whose clock is a moment behind, another member's skip would look like a wrong
 // clock.
 func SkipRevisions(ctx context.Context, store Store, cfg *config.Config, log *zap.Logger) {
 	const pollInterval = 10 * time.Millisecond // the member is ready as soon as there is a leader

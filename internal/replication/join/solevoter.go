@@ -19,8 +19,11 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
-// A sole voter elects itself without a message from a peer, so no handshake checks its disk for a rollback. But nothing
-// is committed without that disk. If a learner has committed an entry that the disk lacks, the disk was rolled back.
+// A sole voter is the only voter of its cluster, which may also have learners. It elects itself without a message from
+// a peer, so it would accept writes before package handshake could check its disk for a rollback. This file checks the
+// disk before raft starts. Nothing is committed without the sole voter, so its log contains every committed entry. If a
+// learner has committed an entry that the log lacks, the disk was rolled back. The voter then retires, instead of
+// appending different entries at the indexes of the lost ones.
 
 // LogEndPath is the path on the peer port that accepts a LogEnd, and responds with a transport.ClusterInfo.
 const LogEndPath = "/pontoon/log-end"

@@ -23,7 +23,15 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
-// swap is a member that is starting on etcd's data directory. Package etcdswap explains the steps and their guarantee.
+// swap is a member that is starting on etcd's data directory. It converts etcd's data, and then locks etcd out: it
+// changes the directory so that etcd can no longer start on it. Once a majority of the voters has done so, they
+// exchange ballots, which say where their etcd logs end, and elect the member with the most recent log. The winner
+// creates Pontoon's cluster from its data, and the others join without data. Package etcdswap has the rules of that
+// election.
+//
+// A member publishes its ballot only after it has locked etcd out. Otherwise, etcd could acknowledge more writes with
+// this member's help, which the winner's data would lack. After a majority has locked it out, etcd cannot commit
+// anything, so etcd and Pontoon never both accept writes.
 type swap struct {
 	*Starter
 	joiner *Joiner
@@ -88,6 +96,8 @@ func (w *swap) run(ctx context.Context) (*membership.Table, *kv.State, error) {
 		return round.joined, nil, w.lockOut()
 	}
 
+	// Everything that can refuse the data comes before lockOut. A refusal after it would leave a directory on which
+	// neither etcd nor Pontoon starts.
 	if err := w.source.CheckMembers(); err != nil {
 		return nil, nil, err
 	}
@@ -187,6 +197,8 @@ func (w *swap) elect(ctx context.Context) (joined *membership.Table, err error) 
 			return nil, round.refused
 		}
 
+		// The vote is on disk before it is published, as in Raft. A member that voted differently after a crash could
+		// let two members win, and each would create a cluster.
 		if vote := own.Choose(round.ballots); vote != own.Vote {
 			if err := w.dir.RecordVote(vote); err != nil {
 				return nil, fmt.Errorf("could not record this member's vote: %w", err)
@@ -211,6 +223,10 @@ func (w *swap) elect(ctx context.Context) (joined *membership.Table, err error) 
 
 // admitSupporters puts the instance IDs of this member's supporters into the table of the new cluster, so that they can
 // elect its first leader. Any other member must change the table to join, which requires a leader.
+//
+// A supporter is a voter whose etcd log is not more recent than this member's. So the cluster can start only with a
+// majority of such voters. Every entry that etcd has committed is in the log of one of them, and therefore in this
+// member's. A supporter on which etcd has written again since its ballot has another instance ID, and no longer counts.
 func (w *swap) admitSupporters(own etcdswap.Ballot, round swapRound) {
 	table := w.source.Table
 	for _, supporter := range own.Supporters(round.ballots) {
