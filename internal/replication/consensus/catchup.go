@@ -17,7 +17,9 @@ import (
 // one that is running.
 //
 // After a failure, raft tries again at the next heartbeat. The cause may last all night, and each attempt reads all
-// data. So raft learns of a failure only after a pause; docs/decisions/raft.md gives the reasons.
+// data, so a leader that cannot reach a follower would reread its snapshot until it has no CPU time for heartbeats.
+// Raft therefore learns of a failure only after a pause. The pause doubles with each failure, but stays short if writes
+// are waiting for that follower.
 
 const (
 	// MaxSnapshotPause is the longest pause between a failed transfer and the next one.

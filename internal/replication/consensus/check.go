@@ -15,9 +15,9 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// maxClockError is how far the clock of a member may be ahead. Incarnations are based on the clock
-// (handshake.StartLog.Restart), and after an incarnation near the maximum, all later batches of that member would count
-// as old.
+// maxClockError is how far the clock of a member may be ahead. An incarnation is derived from the member's clock at its
+// start, and the state machine skips batches whose incarnation is lower than the member's latest one. If a batch with
+// an incarnation near the maximum were committed, all later batches of that member would be skipped as old.
 const maxClockError = 100 * 365 * 24 * time.Hour
 
 var batches = sync.Pool{New: func() any { return new(kv.Batch) }}
@@ -70,6 +70,7 @@ func checkBatch(data []byte, now time.Time) error {
 	if err := kv.DecodeBatch(data, b); err != nil {
 		return err
 	}
+	// Clock advances, and other batches that belong to no member, are never forwarded: only a leader proposes them.
 	advancesClock := !leaseclock.Allows(b, 0) // no clock advance is valid in term 0
 	if b.Member == 0 || advancesClock {
 		return errors.New("a proposal that only a leader makes")
@@ -82,6 +83,10 @@ func checkBatch(data []byte, now time.Time) error {
 
 // CheckSnapshot compares the message of a snapshot with the header of its file. It may be called by any goroutine. The
 // file itself is verified while it is received.
+//
+// The two must agree, because raft takes the index, the term and its configuration from the message, whereas this
+// member takes the member table and the data from the file. Otherwise, raft would count other voters than the table
+// has.
 func (c *core) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error {
 	status := c.RaftStatus.Load()
 	if loss := status.Loss; loss != nil && loss.Leader == m.GetFrom() && loss.Holder == c.Config.ID {

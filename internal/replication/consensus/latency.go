@@ -114,7 +114,9 @@ func (t *tracker) workingVoters(hang time.Duration) map[uint64]bool {
 }
 
 // hangsAlone reports whether the disk of a member hangs while a majority works without it. Only then does it help if
-// that member gives up its clients. The leader decides this, and tells the followers with its heartbeats.
+// that member sends its clients away. If the disks hang together, for example on shared storage, no other member could
+// serve those clients either. Only the leader has the sync times of all members, so it decides, and tells the followers
+// with its heartbeats.
 func (t *tracker) hangsAlone(id uint64) bool {
 	if !t.isLeader() {
 		fromLeader := t.latency.heartbeat.GetFrom() == t.leadership.Lead
@@ -235,8 +237,12 @@ func (r *Rules) measure() {
 }
 
 // decideOverlap decides whether a batch of reads or writes waits for the previous one (group commit), or overlaps it.
-// Waiting makes batches larger, which saves CPU time. That pays off only while work waits longer for a CPU than for the
-// network and the disk. See docs/decisions/raft.md.
+// Waiting makes batches larger, which saves CPU time, but a request may then wait for two round trips and syncs instead
+// of one. That pays off only while work waits longer for a CPU than for the network and the disk.
+//
+// A fixed threshold cannot tell these cases apart, because an overloaded member responds as slowly as a distant one.
+// But load delays only some samples, whereas distance and a slow disk delay all. So the spread of the samples stands
+// for the wait for a CPU, and their minimum for the wait for the hardware.
 func (r *Rules) decideOverlap() {
 	cpuWait := max(minOverlap, r.latency.roundTrips.spread())
 	readWait := r.latency.roundTrips.min()

@@ -97,11 +97,13 @@ func (l *MemLog) trim(tick uint64, n logNeeds) error {
 	return l.Compact(to)
 }
 
-// lastUnneeded returns the index of the last entry that can be removed, or 0. more reports whether later entries
-// could be removed if followers did not need them now.
+// lastUnneeded returns the index of the last entry that can be removed, or 0. more reports whether later entries could
+// be removed if followers did not need them now.
 //
-// Entries that a recently active follower lacks are kept up to MaxLag bytes. Entries after a snapshot that is
-// being sent are kept up to maxHeld bytes. A follower that needs older entries gets a snapshot.
+// Entries that a recently active follower lacks are kept up to MaxLag bytes, which spares that follower a snapshot.
+// Entries after a snapshot that is being sent are kept up to maxHeld bytes, because the follower would otherwise need
+// the next snapshot as soon as it has installed this one. The limits keep a slow follower from exhausting the leader's
+// memory. A follower that needs older entries gets a snapshot.
 func (n logNeeds) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, more bool) {
 	var held int64
 	for _, e := range slices.Backward(ents) {

@@ -85,7 +85,8 @@ var ownEntryTask = logging.Task{
 }
 
 // proposeOwn proposes a log entry once, and reports whether raft has taken it. Like the commands of clients
-// (proposal.Queue.Reserve) and forwarded entries (checkBatch), the entry must first pass the decoder.
+// (proposal.Queue.Reserve) and forwarded entries (checkBatch), the entry must first pass the decoder. A committed entry
+// that cannot be decoded would stop every member, and again at each restart.
 func (r *Rules) proposeOwn(entry []byte) bool {
 	if err := kv.DecodeBatch(entry, &kv.Batch{}); err != nil {
 		ownEntryTask.Report(r.Limited, err)

@@ -67,8 +67,9 @@ func (t *tracker) forget(id uint64) {
 	delete(t.appended, id)
 }
 
-// maxProbeBytes leaves room for the first entry of a term, and for a few small writes. So a probe still lets a follower
-// detect that the leader has lost data (see conflictWithCommitted), and a new leader can commit with its first append.
+// maxProbeBytes is the size to which shortenProbe cuts a probe. It leaves room for the first entry of a term, and for a
+// few small writes. So a follower can still compare a probe's entries with those that it has committed, which is how it
+// detects a leader that has lost data, and a new leader can commit with its first append.
 const maxProbeBytes = 4 << 10
 
 // shortenProbe cuts the entries of m to maxProbeBytes if m is a probe: an append to a follower whose log raft does not
@@ -110,7 +111,9 @@ func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 }
 
 // alive reports whether a member has sent messages recently and is connected. Connections show immediately that a
-// process has ended, but not that it hangs. Decisions that must not be wrong require a new response, see changer.check.
+// process has ended, but not that it hangs, so the result may be true for up to an election timeout after a failure.
+// Decisions that must not be wrong, such as whether a membership change leaves a quorum, require a new response
+// instead.
 func (t *tracker) alive(id uint64) bool {
 	if id == t.Config.ID {
 		return true

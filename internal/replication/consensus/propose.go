@@ -129,8 +129,8 @@ func (p *proposer) repropose() {
 	}
 }
 
-// receive handles a proposal that a follower has forwarded. The proposal must not overtake the pending ones, or the
-// follower would conclude that those were lost.
+// receive handles a proposal that a follower has forwarded. The proposal must not overtake the pending ones. A follower
+// takes a batch to be lost when a later one is applied first, and would send a copy of each batch that is only waiting.
 func (p *proposer) receive(m *raftpb.Message) {
 	mustWait := len(p.pendingProposals) > 0 || !p.shouldProposeNow()
 	if mustWait || !p.proposeForwarded(m) {

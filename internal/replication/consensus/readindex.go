@@ -187,6 +187,9 @@ func (q *ReadQueue) Next(now, committed uint64) []byte {
 
 // Answer returns the batch that a response from raft is for. It returns nil if that batch is unknown, has failed, or
 // has already had a response.
+//
+// It also finds a batch whose request has timed out, and which is waiting for the next one. If late responses were
+// discarded, no read would succeed while the round trip takes longer than the timeout.
 func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
 	id := readIDOf(ctx)
 	if b := q.inFlight[id]; b != nil {

@@ -16,8 +16,10 @@ import (
 // the thesis, 6.4). When this member has applied that entry, its data is as new as the leader's. All reads
 // that are waiting at the same time share one such request (readindex.go).
 //
-// A request can also renew leases. The leader then records the renewals in memory, before it confirms that it is still
-// the leader. So it writes them to the log before any later clock advance can expire the leases.
+// A request can also renew leases, which saves a log entry for each renewal. The leader records the renewals in memory
+// before it confirms that it is still the leader, and writes them to the log before any later clock advance can expire
+// the leases. In the opposite order, an advance could expire a lease whose owner has just been told that it was
+// renewed.
 type reader struct {
 	*core
 	leases *leaseclock.Advancer

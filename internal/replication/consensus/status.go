@@ -63,7 +63,11 @@ type Health struct {
 	// BecameOutdated is closed when Outdated is set. It ends the requests that are already waiting.
 	BecameOutdated chan struct{}
 
-	WasCurrent   bool // this member has been up to date at some time since its start
+	// WasCurrent is set once this member has been up to date at some time since its start. Before that, it may still
+	// hold the data of a cluster that was lost and has since been restored elsewhere, so etcd's API makes even stale
+	// reads linearizable.
+	WasCurrent bool
+
 	Stopping     bool // this member is shutting down
 	LeasesPaused bool // a leader does not advance the lease clock, because the cluster's disks are full
 }
@@ -91,6 +95,7 @@ func (r *Rules) Observe(now fsm.ApplyStatus) {
 	if now.Consistency.Status != consistency.Consistent {
 		r.proposeChecksums() // clients are waiting for the result
 	}
+	// The newest snapshot may contain the wrong data, which must not spread to a follower.
 	if now.Diverged() && !before.Diverged() {
 		r.withdrawSnapshot()
 	}

@@ -11,7 +11,8 @@ import (
 )
 
 // This file decides when a leader gives up leadership on its own, and which member leads next. Whatever the reason, the
-// leader stays unless a majority can elect the next one: a leader that cannot commit still serves reads.
+// leader stays unless a majority can elect the next one. A leader that cannot commit still serves reads, whereas an
+// election that cannot complete would leave the cluster without reads as well.
 
 const (
 	preferredFor = 10 * time.Second // how long a higher-priority member must be ready before it takes over

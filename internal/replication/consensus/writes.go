@@ -16,9 +16,12 @@ import (
 // member (the thesis, 10.2.1). Only these things wait for this member's disk:
 //
 //   - Its votes and acknowledgments, including those to itself. They are promises that must survive a crash (the
-//     thesis, 3.8). Package handshake also depends on this: the position in such a message includes the write.
-//   - Its own election and its election timer; see acceptVote and timerRuns.
-//   - A snapshot from a leader, and the commit of a membership change; see writeQueue.barrier.
+//     thesis, 3.8): a member that forgot them could vote twice in a term, or leave a committed entry on less than a
+//     majority. Package handshake also depends on this. Such a message carries the member's count of synced writes,
+//     which must include the write that the message promises, or a rollback of that write would go unnoticed.
+//   - Its own election, because a leader that forgot its term could win that term again (acceptVote).
+//   - Its election timer, because a slow disk would otherwise cause one election after another (timerRuns).
+//   - A snapshot from a leader, and the commit of a membership change, for the reasons given at writeQueue.barrier.
 
 const (
 	maxUnsaved   = 64 << 20 // bytes of entries waiting for the disk before proposals are paused
@@ -115,7 +118,7 @@ func (r *Rules) stageSnapshot(snapshot *raftpb.Snapshot) error {
 
 // raiseBarrier is called when the commit index has moved from index before to index now. It moves the barrier to the
 // last membership change in between. It cannot use Ready.CommittedEntries, which may contain only the first few of
-// these entries.
+// these entries: a message could then tell a follower of the commit before the barrier has moved.
 func (r *Rules) raiseBarrier(before, now uint64) error {
 	if now <= before {
 		return nil
@@ -153,6 +156,10 @@ func (w *write) add(rd raft.Ready) {
 }
 
 // respondAfterWrite delivers one of raft's responses when everything before it is on disk.
+//
+// A response may have to wait even if its own Ready has nothing to write. For example, a repeated append is
+// acknowledged again while its entries are still being synced. A response to this member itself is never dropped,
+// because raft would not repeat it: a candidate would never count its own vote.
 func (r *Rules) respondAfterWrite(m *raftpb.Message) {
 	// w is the last write that m has to wait for. It is nil if everything is on disk.
 	w := r.writes.next
@@ -233,6 +240,7 @@ func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, done func()) {
 // startWrite returns the next write, and makes it the current one.
 func (r *Rules) startWrite() *storage.Write {
 	w := r.writes.next
+	// Recording an older snapshot after a newer one would move status.SnapshotIndex and memLog.newest back.
 	if w.Install != nil || w.Record.GetIndex() < r.status.SnapshotIndex {
 		w.Record = nil // a snapshot from a leader is newer
 	}
