@@ -17,13 +17,16 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// If a majority is permanently lost, an operator can force a new cluster from one member. See
-// docs/decisions/membership.md for the rationale.
+// If a majority is permanently lost, an operator can force a new cluster from one member.
 //
-// The member keeps its entire log. Entries that remove the other members are appended, and all
-// entries count as committed. The next start applies them as usual. Only the cluster ID changes. It
-// is stored at the start of the log and of the snapshot, so both are written again, next to the old
-// files, and then exchanged with them:
+// The member keeps its entire log, and all entries count as committed, because the lost majority may have acknowledged
+// entries that this member did not know to be committed. Entries that remove the other members are appended, and the
+// next start applies them as usual.
+//
+// The cluster gets a new ID. Members of the old cluster that return may have different entries at the same indexes, so
+// they must not exchange raft messages with this one. The ID is stored at the start of the log and of the snapshot, so
+// both are written again, next to the old files, and then exchanged with them. A crash must not leave the log of one
+// cluster with the snapshot of the other, so the exchange uses three directories:
 //
 //	alone.tmp  incomplete new files
 //	alone      complete new files: from now on, each start finishes the exchange
@@ -73,7 +76,9 @@ func (l *Loaded) forcedCluster() (*Loaded, error) {
 		}
 	}
 
-	// The lost members may have acknowledged changes that this log does not contain, so their revisions are skipped.
+	// The lost members may have acknowledged changes that this log does not contain. Their revisions are skipped,
+	// because clients may have seen them, and would take a different change with the same revision for one that they
+	// know.
 	revision, err := l.revisionAfterSkips()
 	if err != nil {
 		return nil, err

@@ -17,7 +17,11 @@ import (
 )
 
 // The file "format" has the number of the format in which a cluster was created. It never changes, and is the same on
-// all members: feature levels describe all later changes. See docs/decisions/levels.md.
+// all members. The format affects the checksums with which members compare their data, so a member with another number
+// would be found to have diverged.
+//
+// Feature levels describe all later changes. The cluster's level is part of the member table, and rises only when all
+// members support the next one, so they all change their behavior at the same log entry.
 const (
 	// CurrentFormat is the format of new clusters.
 	CurrentFormat = 13

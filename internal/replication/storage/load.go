@@ -64,7 +64,8 @@ func (l *Loaded) Changes() (changes []membership.Applied) {
 	return changes
 }
 
-// SeenIncarnation returns the latest incarnation of this member that its data and log contain.
+// SeenIncarnation returns the latest incarnation of this member that its data and log contain. The next incarnation
+// must be higher, or the state machine would skip the member's new proposals as duplicates.
 func (l *Loaded) SeenIncarnation() uint64 {
 	seen := l.State.LatestBatch(l.Meta.MemberID).Incarnation
 	for _, e := range l.Entries {
@@ -90,6 +91,7 @@ func (s *Store) Load() (*Loaded, error) {
 	if err := s.loadSmallFiles(); err != nil {
 		return nil, err
 	}
+	// The member will acknowledge what it reads here, so that must be on disk, and not only in the page cache.
 	if err := s.flushLog(); err != nil {
 		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, environmentHint(err))
 	}
@@ -148,8 +150,9 @@ func (s *Store) removeLeftovers(index uint64) {
 
 // readOldest reads the oldest usable snapshot, and the log after it. It changes no file.
 //
-// There is more than one file only if the member stopped while it was replacing its snapshot. Until Purge has deleted
-// the older file, the newer one may contain wrong data that was not yet compared with that of the other members.
+// There is more than one file only if the member stopped while it was replacing its snapshot. The newer file may then
+// contain data that a bug or a memory error has corrupted, because Purge deletes the older one only after the members
+// have compared their checksums. Starting from the older file and applying the log again repairs such a member.
 func (s *Store) readOldest() (*Loaded, *logContent, error) {
 	files, err := s.Snapshots()
 	if err != nil {
@@ -184,6 +187,10 @@ var errUnrecorded = errors.New("the log has not recorded and committed the snaps
 
 // readFrom reads the snapshot at index, and the log after it. The error is errUnrecorded, or one of the errors that
 // Load returns.
+//
+// A snapshot counts only if the log has a record of it, and a commit index that reaches it. A file without these is not
+// damage: a crash can occur between writing or receiving a file and recording it. But the member cannot start from such
+// a file, because the log may not continue it.
 func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
 	loaded, content, err := s.readLogAfter(index)
 	at := content.record(index)

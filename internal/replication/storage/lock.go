@@ -13,7 +13,9 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 )
 
-// A process that uses a data directory holds two locks, and takes them in this order:
+// Two processes must never use one data directory at the same time: the second could truncate the log while the first
+// is appending to it. Neither of the following locks is enough by itself, so a process holds both, and takes them in
+// this order:
 //
 //  1. The lock on the directory itself, which is unaffected if the files in it are deleted. Network file systems
 //     enforce this lock only between processes on the same machine, if at all.

@@ -10,8 +10,10 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// A member that has lost data retires, and a successor with a new ID takes over its directory
-// (docs/decisions/membership.md). Each step can be repeated after a crash:
+// A member that has lost data may have forgotten votes and acknowledged entries, so raft would no longer be safe if it
+// ran under its ID. It retires, and a successor with a new ID takes over its directory. The old files are kept until
+// the successor has caught up: if no majority is left, they may be the best copy from which to recover the cluster.
+// Each step can be repeated after a crash:
 //
 //  1. Retire writes the file "retired". Load refuses the directory while this file exists. All other files stay where
 //     they are until the cluster has accepted a successor.
@@ -45,6 +47,9 @@ func (s *Store) Retired() (*Retirement, error) {
 }
 
 // Retire durably records that the member has lost data. It always returns an error, which wraps ErrRetired on success.
+//
+// The record must outlast the process. After a rollback, the files look intact, and the peer that has detected it may
+// have restarted by the next start, so nothing else would keep the member from using its ID again.
 func (s *Store) Retire(reason error) error {
 	owner := ReadOwner(s.Dir)
 	if owner.MemberID != s.id { // the damage prevents Load from checking this

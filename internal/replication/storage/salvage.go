@@ -85,6 +85,9 @@ func (s *Store) salvage(read snapshotReader) (loaded *Loaded, incomplete error) 
 
 // salvageLog adds the readable part of the log to loaded, and returns an error if the log is incomplete.
 func (s *Store) salvageLog(loaded *Loaded) error {
+	// Entries after the snapshot are used only if they belong to the same log as the snapshot. If the log has another
+	// term at the snapshot's index, what follows there was never committed, and must not be applied to the snapshot's
+	// data.
 	continues := true // the log starts after the snapshot, or contains its last entry
 	add := func(e *raftpb.Entry) {
 		index := e.GetIndex()

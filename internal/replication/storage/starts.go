@@ -9,7 +9,9 @@ import (
 	"pontoon/internal/replication/handshake"
 )
 
-// The file "starts" contains handshake.StartLog.Starts.
+// The file "starts" contains handshake.StartLog.Starts: the incarnation of each start, and the number of writes that
+// the log had at that time. Peers remember the latest incarnation and write count that they have seen from this member.
+// If the file and the log do not account for those, the directory was rolled back to an older copy.
 
 func (s *Store) startsPath() string { return filepath.Join(s.Dir, "starts") }
 

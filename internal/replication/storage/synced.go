@@ -17,7 +17,9 @@ import (
 // incomplete. The update writes 56 bytes and takes about a hundredth of the time of the sync.
 //
 // The file is synced whenever the term or the vote has changed, before a vote or an acknowledgment is sent. So damage
-// to the last write cannot make a member forget a vote unnoticed, even after a power loss.
+// to the last write cannot make a member forget a vote unnoticed, even after a power loss. Entries have less
+// protection: if a power loss leaves the file behind the log, and the last write is damaged as well, that write looks
+// incomplete.
 
 // syncMark is the part of the log that is known to be on disk.
 type syncMark struct {
@@ -122,6 +124,9 @@ func (s *Store) openMark(m syncMark) error {
 }
 
 // setMark writes m to the file, without syncing it.
+//
+// The log must already have synced the writes in m. If the file were ahead of the log, an ordinary crash would look
+// like damage. And StartLog reports the same count to the peers, to which it would look like a rollback.
 func (s *Store) setMark(m syncMark) error {
 	s.writes.Store(m.writes)
 	_, err := s.markFile.WriteAt(m.encode(s.meta.Owner), 0)
