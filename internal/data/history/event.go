@@ -38,8 +38,10 @@ type event struct {
 
 func (e *event) key() string { return cmp.Or(e.next, e.prev).Key() }
 
-// size returns how many bytes the event occupies: its own memory, and the record that only it keeps
-// in memory.
+// size returns how many bytes the event occupies: its own memory, and the record that only it keeps in memory.
+//
+// The numbers are constants instead of the size of the struct, because they are part of the format. They decide when
+// events are archived and dropped, which must not depend on a member's build or platform.
 func (e *event) size() int64 {
 	if e.format12 {
 		return 64 + int64(len(e.prev))

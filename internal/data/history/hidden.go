@@ -5,6 +5,9 @@ import "sort"
 // Hidden returns the revision of the latest compaction or erasure that a client has requested, or 0. The values that
 // were replaced up to this revision may be secrets that the client wanted to remove. Undo still needs them, but only
 // clients that may write all keys may see them.
+//
+// A compaction only hides revisions instead of dropping them, because a routine compaction job would otherwise make it
+// impossible to undo a mistake.
 func (h History) Hidden() int64 { return h.retention.Oldest }
 
 // Visible returns the history as if the revisions up to Hidden had been dropped, unless showHidden is set.

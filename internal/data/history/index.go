@@ -44,8 +44,10 @@ type sortedPart[E any] struct {
 	positions []uint32
 }
 
-// keyIndex is shared by all copies of a part, and is safe for concurrent use. The copies may have different extents, but
-// must agree on each revision that they have in common. So a clone needs a new keyIndex before it adds an event.
+// keyIndex is shared by all copies of a part, and is safe for concurrent use. The copies may have different extents,
+// but must agree on each revision that they have in common, because a search of one copy returns events from whichever
+// copy was sorted. So a clone needs a new keyIndex before it adds an event, or readers of the original would get events
+// that only the clone has.
 type keyIndex[E any] struct {
 	wasted atomic.Int64 // events of other keys that scans have read since the last sort
 	mu     struct {
@@ -61,6 +63,8 @@ func (x *keyIndex[E]) search(p part[E], from int64, spans []record.Span) iter.Se
 		first, last, _ := p.extent()
 		next := max(from, first)
 
+		// The index may have been built from an older or a newer copy than p. So its results are limited to the
+		// revisions of p, and the revisions after its end are scanned.
 		indexHelps := true
 		if sorted := x.covering(p, next); sorted != nil {
 			var positions []uint32

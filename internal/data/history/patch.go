@@ -9,7 +9,7 @@ import (
 )
 
 // minMatch is the number of equal bytes that are worth an interruption of the new bytes in a patch. It is part of the
-// format; see docs/decisions/levels.md.
+// format: another value would give other patches, and so other checksums than on the other members.
 const minMatch = 8
 
 // appendPatch appends a patch to dst that turns old into next. It is a list of changes, each with the number of bytes

@@ -15,7 +15,9 @@ type pending struct {
 	data      int64    // see Recorder.AddDeletes
 }
 
-// change is the change of one key, or a series of deletes in key order.
+// change is the change of one key, or a series of deletes in key order. A series needs only one record for each key
+// instead of a whole event. With an event for each, a delete of all keys could exhaust the memory of every member, and
+// would do so again when the log is replayed at each start.
 type change struct {
 	event
 	following []record.Record // the records that were deleted after event.prev

@@ -42,8 +42,9 @@ func (r *Recorder) AddDeletes(deleted []record.Record, data int64) {
 // was changed several times, only the net effect remains, at the position of the last change. Revisions must increase.
 //
 // The list of events needs more memory for a small key than the store does, so it cannot hold a delete of all keys. As
-// soon as such a revision exceeds Limits.Recent by itself, Archive is certain to move all of it, and Finish adds the rest
-// straight to the archive. The result is the same, byte for byte.
+// soon as such a revision exceeds Limits.Recent by itself, Archive is certain to move all of it, so Finish adds the
+// rest straight to the archive. The result must be the same, byte for byte, as if Archive had moved it, because a
+// member whose build lacks this shortcut must get the same checksums.
 func (r *Recorder) Finish(revision int64, author string) bool {
 	p := &r.pending
 	if len(p.changes) == 0 {
@@ -70,11 +71,15 @@ func (r *Recorder) Finish(revision int64, author string) bool {
 		if p.following > 0 && size > r.retention.Limits.Recent {
 			r.archiveExcess(p.data)
 			last.bases = slices.Grow(last.bases, len(p.changes)+p.following)
+			// A revision changes each key only once, so its remaining keys need not be added to the block's map of
+			// keys, which would take much memory. The flag also sends the remaining events straight to the block.
 			last.skipKeys = true
 		}
 	}
 	if last.skipKeys {
 		last.skipKeys = false
+		// The map lacks the keys that were skipped, so the next event must derive it again. Otherwise, one of those
+		// keys would get a second number.
 		last.keys = nil
 	}
 	p.reset()
@@ -124,6 +129,9 @@ func (r *Recorder) CloneAfter(revision int64) Recorder {
 type Digest struct{ Recent, Archive, Limits, Times uint64 }
 
 // Digest returns the hashes that the parts had when they were added, in constant time.
+//
+// It does not read the events, so it does not show that a memory error has changed one since. An Encoder hashes what it
+// actually reads, and a difference between the two digests reveals such an error.
 func (r *Recorder) Digest() Digest {
 	return Digest{Recent: r.sum, Archive: r.archive.hash(), Limits: r.retention.Limits.hash(), Times: r.timeline.sum}
 }

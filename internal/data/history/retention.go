@@ -75,9 +75,10 @@ func checkLimit(what string, bytes, most int64) error {
 	return nil
 }
 
-// maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
-// block must be small compared with both limits of the history: the room within Total, and that of History.Excess.
-// The formula is part of the format; see docs/decisions/levels.md.
+// maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a block
+// must be small compared with both limits of the history: the room within Total, and that of History.Excess. Otherwise,
+// exceeding a limit by one byte could drop most of the history. The formula is part of the format, because all members
+// must end their blocks at the same revisions.
 func (l *Limits) maxBlock(data int64) int64 { return min(l.room(data)/8, l.Block+data/16) }
 
 // room returns how many bytes the history may use in addition to the data.
@@ -178,7 +179,9 @@ func (r *Recorder) Erase(revision int64) {
 // Compact hides the revisions before the given one from etcd's API, but keeps their events; see History.Oldest.
 func (r *Recorder) Compact(revision int64) { r.retention.Oldest = max(r.retention.Oldest, revision) }
 
-// remove removes all revisions up to the given one from events.
+// remove removes all revisions up to the given one from events. It does not clear them, because a History may still be
+// reading the same array. Their records therefore stay in memory, counted in trimmedSize, until grow or releaseTrimmed
+// switches to a new array.
 func (r *Recorder) remove(to int64) {
 	for len(r.events) > 0 && r.events[0].revision <= to {
 		e := &r.events[0]
