@@ -9,7 +9,9 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// The index finds the terms (keys, prefixes and spans) that match an event, and the watchers of each term.
+// The index finds the watchers that want an event. A term is a key, a prefix or a span (a range of keys) that at least
+// one watcher has asked for. It has nothing to do with Raft's terms. The index first finds the terms that match, and
+// then the watchers of each term.
 //
 // The events of a revision are sorted by key, so each term matches a contiguous range of them. Publish first finds
 // this range for each term. This takes one map lookup per event for keys, one per event and prefix length for
@@ -20,8 +22,10 @@ import (
 // kinds of watchers need a message of their own, which costs up to m steps each: those with several matching terms,
 // and those that want only puts or only deletes if the revision has both.
 //
-// A watcher with a single term that wants all its events is a plain one. The term collects the messages of a run of
-// revisions, and each plain watcher gets them at once. So r revisions for n such watchers take n locks, not r·n.
+// A watcher with a single term that wants all its events is a plain one. The term collects the messages of a run, which
+// is the revisions that are published together, and each plain watcher gets them at once. So r revisions for n such
+// watchers take n locks, not r·n. A watcher with several terms cannot be served in this way: it would get the messages
+// of one term after those of another, so revisions would be split and out of order.
 
 // term is a key, a prefix or a span, with its watchers.
 type term struct {

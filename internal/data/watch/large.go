@@ -8,9 +8,13 @@ import (
 	"pontoon/internal/data/record"
 )
 
-// A single command can delete a million keys. Such a revision exceeds the limit of the watchers' queues. Watchers that
-// keep up still receive it: all messages share its compact form, which needs only the memory of the deleted entries and
-// 72 bytes for each of them. If the history drops a revision before it is published, Keep receives it.
+// A single command can delete a million keys. Such a revision exceeds the limit of the watchers' queues, and is called
+// large. Watchers that keep up still receive it: all messages share the form in which the history has it, which needs
+// only the memory of the deleted entries and 72 bytes for each of them.
+//
+// The publisher reads revisions from the history, and the state machine does not wait for it. So a revision that
+// exceeds the history's own limits could be dropped before it is published, which would end all watches. Keep prevents
+// that by holding on to the history as it was before the drop.
 
 const (
 	maxKept  = 4 // histories that wait for the publisher; each has at most one command that exceeds its limits
@@ -111,8 +115,10 @@ func (h *Hub) publishLarge(c history.Changes) {
 			dropped = append(dropped, w)
 		}
 	}
+	// The revision counts as published only after its last part. Otherwise, a watcher whose keys are in a later part
+	// would report the revision as delivered before it is dropped.
 	if c.More {
-		revision-- // a later part may have keys of the remaining watchers
+		revision--
 	}
 	h.finish(revision, dropped)
 }
