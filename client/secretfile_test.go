@@ -15,7 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/api"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/testing/fakemember"
 )
 
 // The secret file must be all that a client needs to trust the members and to authenticate.
@@ -48,8 +50,7 @@ func TestSecretFile(t *testing.T) {
 		w.Header().Set("ETag", `"7"`)
 		w.Header().Set("Kv-Revision", "7")
 		if r.Header.Get("Authorization") != "Bearer "+ours.Token() {
-			w.WriteHeader(http.StatusUnauthorized)
-			_, _ = io.WriteString(w, `{"status":401,"code":"unauthenticated","outcome":"not_applied"}`)
+			fakemember.Refuse(w, api.CodeUnauthenticated)
 		}
 	}))
 	member.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
@@ -73,7 +74,7 @@ func TestSecretFile(t *testing.T) {
 		{"a rotation", Options{SecretFile: file("two", others, ours), Token: ours.Token()}, ""},
 		{"another secret", Options{SecretFile: file("other", others)}, "certificate"},
 		{"CA and token", Options{CAFile: authority, Token: ours.Token()}, ""},
-		{"no token", Options{CAFile: authority}, "401"},
+		{"no token", Options{CAFile: authority}, "unauthenticated"},
 		{"no options", Options{}, "HTTP 400"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
