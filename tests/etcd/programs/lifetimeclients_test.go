@@ -123,6 +123,9 @@ func (a *app) start() {
 	l := a.life
 	scope := fmt.Sprint("app", appStarts.Add(1))
 	a.key = appPrefix + scope + "/"
+	if l.name == "own" {
+		a.key = ownPrefix + scope + "/"
+	}
 	a.held = nil
 	a.oldErrors = 0
 	if a.command == nil {

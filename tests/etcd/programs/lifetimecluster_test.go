@@ -31,6 +31,10 @@ const (
 	appPrefix  = "/service/"         // the clients have rights only here; it is Patroni's default
 	quietKey   = appPrefix + "quiet" // changes only during a check
 	busyPrefix = appPrefix + "busy/" // changes all the time
+
+	// ownPrefix has the locks and registrations of Pontoon's own clients. They start before the upgrade, and send a key
+	// with a leading slash in the query, which older members reject.
+	ownPrefix = "service/"
 )
 
 // life is a cluster of TestLifetime. Its name says how it is set up:
@@ -84,7 +88,7 @@ func startLife(t *testing.T, name string, p plan) *life {
 		l.appEnv = []string{"APP_USER=app", "APP_PASSWORD=" + password}
 	case "own":
 		l.admin.password = s.RootToken(l.secret)
-		token := l.pontoon("token", "create", "app", "--write", appPrefix)
+		token := l.pontoon("token", "create", "app", "--write", appPrefix, "--write", ownPrefix)
 		l.appEnv = []string{"PONTOON_CA=" + l.file("own-ca.pem", l.pontoon("ca")), "PONTOON_TOKEN=" + token}
 		l.file("pontoon.py", s.Output("help", "python"))
 		l.file("pontoon.mjs", s.Output("help", "javascript"))
@@ -235,7 +239,7 @@ func (l *life) changeRole() {
 		l.admin.addRole("app", "app2")
 		request(l.admin, func(ctx context.Context) (any, error) { return l.admin.UserRevokeRole(ctx, "app", "app") })
 	case "own":
-		l.pontoon("token", "update", "app", "--write", appPrefix, "--read", "/more/")
+		l.pontoon("token", "update", "app", "--write", appPrefix, "--write", ownPrefix, "--read", "/more/")
 	}
 }
 
