@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consistency"
@@ -226,7 +227,8 @@ func testUnavailable(n *testNode, want error) {
 	if took := time.Since(start); took > 3100*time.Millisecond {
 		t.Errorf("requests have waited for %v", took)
 	}
-	if e, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || string(e.Value) != "v" {
+	stale := frontend.ReadOptions{Consistency: frontend.Stale}
+	if e, _, err := n.store.Get(c.ctx(), "k", stale); err != nil || string(e.Value) != "v" {
 		t.Errorf("a stale read returned %q, %v", e.Value, err)
 	}
 	other := c.nodes[n.id%3+1]
@@ -246,11 +248,11 @@ func TestOnceCurrent(t *testing.T) {
 		c.isolate(id, true)
 		n := c.start(id)
 		c.monitor()
-		onceCurrent := frontend.ReadOptions{Stale: true, OnceCurrent: true}
+		onceCurrent := frontend.ReadOptions{Consistency: frontend.StaleOnceCurrent}
 		if err := n.store.Sync(c.ctx(), onceCurrent); err == nil {
 			t.Error("a read has succeeded before the member has heard from its cluster")
 		}
-		if err := n.store.Sync(c.ctx(), frontend.ReadOptions{Stale: true}); err != nil {
+		if err := n.store.Sync(c.ctx(), frontend.ReadOptions{Consistency: frontend.Stale}); err != nil {
 			t.Errorf("a stale read returned %v, want it to succeed", err)
 		}
 
@@ -668,21 +670,27 @@ func (n *testNode) checkRejects(want error) {
 			n.c.t.Errorf("member %d, %s: %v", n.id, what, err)
 		}
 	}
-	for _, o := range []frontend.ReadOptions{{}, {Stale: true}, {MinRevision: 1}, {Stale: true, Revision: 1}} {
+	for _, o := range []frontend.ReadOptions{
+		{},
+		{Consistency: frontend.Stale},
+		{MinRevision: 1},
+		{Consistency: frontend.Stale, Revision: 1},
+	} {
 		refused(fmt.Sprintf("get with %+v", o), func(ctx context.Context) error {
 			_, _, err := n.store.Get(ctx, "good", o)
 			return err
 		})
 	}
 	refused("list", func(ctx context.Context) error {
-		return n.store.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(*kv.View) error { return nil })
+		stale := frontend.ReadOptions{Consistency: frontend.Stale}
+		return n.store.Read(ctx, stale, replica.LongRead, func(*kv.View) error { return nil })
 	})
 	refused("history", func(ctx context.Context) error {
-		_, err := n.store.History(ctx, frontend.ReadOptions{Stale: true})
+		_, err := n.store.History(ctx, frontend.ReadOptions{Consistency: frontend.Stale})
 		return err
 	})
 	refused("lease", func(ctx context.Context) error {
-		_, _, err := n.store.Leases(ctx, 1, 1, frontend.ReadOptions{Stale: true})
+		_, _, err := n.store.Leases(ctx, 1, 1, frontend.ReadOptions{Consistency: frontend.Stale})
 		return err
 	})
 	refused("put", func(ctx context.Context) error { _, err := n.store.put(ctx, "refused", nil); return err })

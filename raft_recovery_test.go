@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/handshake"
@@ -645,16 +646,18 @@ func TestNoReadsWithoutData(t *testing.T) {
 		c.leader().fill("k", 50)
 		c.isolate(4, true)
 		f := c.join(4)
-		if _, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true}); !errors.Is(err, errs.NoState) {
+		stale := frontend.ReadOptions{Consistency: frontend.Stale}
+		if _, _, err := f.store.Get(c.ctx(), "k00001", stale); !errors.Is(err, errs.NoState) {
 			t.Errorf("a stale read: %v", err)
 		}
-		err := f.store.Read(c.ctx(), frontend.ReadOptions{Stale: true}, true, func(*kv.View) error { return nil })
+		err := f.store.Read(c.ctx(), stale, replica.LongRead, func(*kv.View) error { return nil })
 		if !errors.Is(err, errs.NoState) {
 			t.Errorf("a stale list: %v", err)
 		}
 		later := make(chan error, 1)
 		go func() { // min_revision waits for the state
-			_, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true, MinRevision: 50})
+			options := frontend.ReadOptions{Consistency: frontend.Stale, MinRevision: 50}
+			_, _, err := f.store.Get(c.ctx(), "k00001", options)
 			later <- err
 		}()
 		c.wait("the read to wait", func() bool { return f.store.state.Revision.Waiting() > 0 })
@@ -663,7 +666,7 @@ func TestNoReadsWithoutData(t *testing.T) {
 			t.Errorf("a stale read with min_revision: %v", err)
 		}
 		c.check()
-		if _, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true}); err != nil {
+		if _, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Consistency: frontend.Stale}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -682,7 +685,7 @@ func TestRestartedMemberAppliesItsLogFirst(t *testing.T) {
 		}
 		n, answer := c.start(1), make(chan int64, 1)
 		go func() {
-			h, err := n.store.History(c.ctx(), frontend.ReadOptions{Stale: true})
+			h, err := n.store.History(c.ctx(), frontend.ReadOptions{Consistency: frontend.Stale})
 			if err != nil {
 				t.Error(err)
 			}
@@ -962,7 +965,8 @@ func TestMajorityRollback(t *testing.T) {
 		if acked.Load() > 0 {
 			t.Errorf("the member acknowledged entry %d", acked.Load())
 		}
-		if _, _, err := a.store.Get(c.ctx(), "only here", frontend.ReadOptions{Stale: true}); err != nil {
+		stale := frontend.ReadOptions{Consistency: frontend.Stale}
+		if _, _, err := a.store.Get(c.ctx(), "only here", stale); err != nil {
 			t.Errorf("an entry that only this member has: %v", err)
 		}
 		l.mustPut("still", "v")

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/history"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/testing/effort"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -274,9 +275,9 @@ func (n *simNode) Abandon(p *proposal.Proposal) (kv.Result, error) { return n.st
 
 func (n *simNode) Linearize(renew ...int64) *consensus.ReadBatch { return n.reads.Join(renew...) }
 
-func (n *simNode) Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
-	o.Stale = true // the simulation has called Linearize
-	return n.store.Read(context.Background(), o, whole, f)
+func (n *simNode) Read(o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error) error {
+	o.Consistency = frontend.Stale // the simulation has called Linearize
+	return n.store.Read(context.Background(), o, kind, f)
 }
 
 func (n *simNode) Subscribe(f watch.Filter) (*watch.Watcher, history.History, error) {

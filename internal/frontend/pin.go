@@ -97,7 +97,7 @@ func (p *Pin) Release() {
 func (p *Pin) check() {
 	ctx, cancel := context.WithTimeout(context.Background(), pinCheckInterval)
 	defer cancel()
-	now, err := p.store.History(ctx, ReadOptions{Stale: true, ShowHidden: true}) // hidden values use memory too
+	now, err := p.store.History(ctx, ReadOptions{Consistency: Stale, ShowHidden: true}) // hidden values use memory too
 	p.mu.Lock()
 	since := p.mu.since
 	p.mu.Unlock()

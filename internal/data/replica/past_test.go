@@ -20,7 +20,7 @@ func (r *Replica) applyOne(c kv.Command) {
 func (r *Replica) valuesAt(t *testing.T, revision int64, span record.Span) map[string]string {
 	t.Helper()
 	values := map[string]string{}
-	err := r.Read(t.Context(), revision, span, false, func(v *kv.View) error {
+	err := r.Read(t.Context(), revision, span, ShortRead, func(v *kv.View) error {
 		v.Ascend(span, func(e record.Entry) bool {
 			values[e.Key] = string(e.Value)
 			return true
@@ -111,7 +111,7 @@ func TestMissingKeyAtOldRevision(t *testing.T) {
 	r.PastReads <- struct{}{}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := r.Read(ctx, 1, record.SingleKey("missing"), false, func(*kv.View) error { return nil }); err != nil {
+	if err := r.Read(ctx, 1, record.SingleKey("missing"), ShortRead, func(*kv.View) error { return nil }); err != nil {
 		t.Errorf("without a free slot, the read of a missing key returned %v, want success", err)
 	}
 }

@@ -27,8 +27,8 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 		return apply(kv.Command{Op: kv.OpPut, Key: key, Value: []byte(value)})
 	}
 	ctx := t.Context()
-	read := func(ctx context.Context, revision int64, whole bool) (value string, held int, err error) {
-		err = r.Read(ctx, revision, record.Span{}, whole, func(v *kv.View) error {
+	read := func(ctx context.Context, revision int64, kind ReadKind) (value string, held int, err error) {
+		err = r.Read(ctx, revision, record.Span{}, kind, func(v *kv.View) error {
 			held = len(r.PastReads)
 			e, _ := v.Get("k")
 			value = string(e.Value)
@@ -43,17 +43,17 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	past, present := put("k", "old"), put("k", "new")
 	for _, row := range []struct {
 		revision int64
-		whole    bool
+		kind     ReadKind
 		value    string
 		held     int
 	}{
-		{past, false, "old", 1},
-		{past, true, "old", 0},
-		{present, false, "new", 0},
-		{0, false, "new", 0},
-		{0, true, "new", 0},
+		{past, ShortRead, "old", 1},
+		{past, LongRead, "old", 0},
+		{present, ShortRead, "new", 0},
+		{0, ShortRead, "new", 0},
+		{0, LongRead, "new", 0},
 	} {
-		value, held, err := read(ctx, row.revision, row.whole)
+		value, held, err := read(ctx, row.revision, row.kind)
 		if err != nil {
 			t.Errorf("%+v: could not read: %v", row, err)
 		} else if value != row.value || held != row.held {
@@ -67,7 +67,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	left, leave := context.WithCancel(ctx)
 	leave()
 	for range 20 { // because select chooses randomly between two ready channels
-		if _, _, err := read(left, past, false); !errors.Is(err, errs.ReadTimeout) {
+		if _, _, err := read(left, past, ShortRead); !errors.Is(err, errs.ReadTimeout) {
 			t.Fatalf("a canceled read returned %v, want ReadTimeout", err)
 		}
 	}
@@ -76,7 +76,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	}
 	short, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 	defer cancel()
-	if _, _, err := read(short, past, true); !errors.Is(err, errs.ReadTimeout) || short.Err() == nil {
+	if _, _, err := read(short, past, LongRead); !errors.Is(err, errs.ReadTimeout) || short.Err() == nil {
 		t.Errorf("without a free slot, a read returned %v (context: %v), want ReadTimeout at its deadline",
 			err, short.Err())
 	}
@@ -88,11 +88,11 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	if value, err := get(left, "k", present); value != "new" || err != nil {
 		t.Errorf("without a free slot, an unchanged key is %q with error %v, want %q", value, err, "new")
 	}
-	if value, _, err := read(left, 0, false); value != "new" || err != nil {
+	if value, _, err := read(left, 0, ShortRead); value != "new" || err != nil {
 		t.Errorf("without a free slot, the current value is %q with error %v, want %q", value, err, "new")
 	}
 	waiting := make(chan error)
-	go func() { _, _, err := read(ctx, past, false); waiting <- err }()
+	go func() { _, _, err := read(ctx, past, ShortRead); waiting <- err }()
 	<-r.PastReads
 	if err := <-waiting; err != nil {
 		t.Errorf("after a slot was released, the waiting read returned %v, want nil", err)
@@ -126,7 +126,7 @@ func TestPagesShareTheirView(t *testing.T) {
 		}
 		read := func(revision int64, want string, views int) {
 			t.Helper()
-			err := r.Read(t.Context(), revision, record.Span{}, false, func(v *kv.View) error {
+			err := r.Read(t.Context(), revision, record.Span{}, ShortRead, func(v *kv.View) error {
 				if e, _ := v.Get("k"); string(e.Value) != want || v.Revision() != revision {
 					t.Errorf("revision %d: %q at %d, want %q", revision, e.Value, v.Revision(), want)
 				}

@@ -122,7 +122,7 @@ func (s *Schedule) hasChanged(ctx context.Context, since file, data replica.Summ
 
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
-	h, err := s.Store.History(ctx, frontend.ReadOptions{Stale: true, ShowHidden: true})
+	h, err := s.Store.History(ctx, frontend.ReadOptions{Consistency: frontend.Stale, ShowHidden: true})
 	if err != nil {
 		return false, err
 	}

@@ -78,7 +78,8 @@ func Export(ctx context.Context, w io.Writer, store Store, cfg *config.Config, l
 	if err := store.CatchUp(waitCtx); err != nil {
 		return err
 	}
-	return store.Read(waitCtx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
+	stale := frontend.ReadOptions{Consistency: frontend.Stale}
+	return store.Read(waitCtx, stale, replica.LongRead, func(v *kv.View) error {
 		limits := frontend.Limits{MaxHeap: cfg.Memory.MaxHeap(), AbortLog: log}
 		ctx, pin := frontend.PinBackup(ctx, store, &limits, func() {}) // a write to a file cannot be interrupted
 		defer pin.Release()

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 )
@@ -36,9 +37,11 @@ type catchingUpNode struct {
 	catchUp func()
 }
 
-func (n catchingUpNode) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (n catchingUpNode) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
 	n.catchUp()
-	return n.Node.Read(ctx, o, whole, f)
+	return n.Node.Read(ctx, o, kind, f)
 }
 
 func TestAuthStatusWhileLearningOfTokens(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
 )
@@ -196,11 +197,13 @@ type overloadedNode struct {
 	reads    atomic.Int64
 }
 
-func (n *overloadedNode) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (n *overloadedNode) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
 	if n.reads.Add(1) <= n.refusals {
 		return errs.Overloaded
 	}
-	return n.Node.Read(ctx, o, whole, f)
+	return n.Node.Read(ctx, o, kind, f)
 }
 
 // An observer's stream stays open while the member is too busy to read the election's leader.

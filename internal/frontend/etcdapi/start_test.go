@@ -11,6 +11,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/poll"
 )
@@ -23,7 +24,7 @@ type startedNode struct {
 }
 
 func (n *startedNode) Sync(ctx context.Context, o frontend.ReadOptions) error {
-	if !n.heard.Load() && (!o.Stale || o.OnceCurrent) {
+	if !n.heard.Load() && o.Consistency != frontend.Stale {
 		n.refusals.Add(1)
 		return errs.NoLeader
 	}
@@ -37,11 +38,13 @@ func (n *startedNode) History(ctx context.Context, o frontend.ReadOptions) (hist
 	return n.testNode.History(ctx, o)
 }
 
-func (n *startedNode) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (n *startedNode) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
 	if err := n.Sync(ctx, o); err != nil {
 		return err
 	}
-	return n.testNode.Read(ctx, o, whole, f)
+	return n.testNode.Read(ctx, o, kind, f)
 }
 
 func TestNoReadBeforeTheClusterIsHeard(t *testing.T) {

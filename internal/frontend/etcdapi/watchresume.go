@@ -29,7 +29,7 @@ func (ws *watchStream) sendAway(why error) bool {
 	}
 	ctx, cancel := context.WithTimeout(ws.ctx, time.Second)
 	defer cancel()
-	h, err := ws.s.node.History(ctx, frontend.ReadOptions{Stale: true, ShowHidden: true}) // for ForEtcd
+	h, err := ws.s.node.History(ctx, frontend.ReadOptions{Consistency: frontend.Stale, ShowHidden: true}) // for ForEtcd
 	if err != nil {
 		return true // this member cannot serve the watches either
 	}

@@ -153,7 +153,7 @@ func (c *Call) keepLeaseAlive() error {
 	// ended since, together with its keys.
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
-	now, err := c.lease(ctx, id, frontend.ReadOptions{Stale: true})
+	now, err := c.lease(ctx, id, frontend.ReadOptions{Consistency: frontend.Stale})
 	if err == nil && c.reserveResponse(keysBytes(now.Keys), false) == nil {
 		info.Keys = c.req.Readable(now.Keys)
 	}

@@ -21,6 +21,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -715,8 +716,10 @@ func (b *hooked) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) 
 	return b.Backend.Propose(ctx, c)
 }
 
-func (b *hooked) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
-	inner := func(f func(*kv.View) error) error { return b.Backend.Read(ctx, o, whole, f) }
+func (b *hooked) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
+	inner := func(f func(*kv.View) error) error { return b.Backend.Read(ctx, o, kind, f) }
 	if b.onRead != nil {
 		return b.onRead(ctx, f, inner)
 	}

@@ -86,12 +86,14 @@ func (b *referenceBackend) Sync(ctx context.Context, o frontend.ReadOptions) err
 	return b.Store.Sync(ctx, o)
 }
 
-func (b *referenceBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
-	b.fake.note("read%v whole=%v", readText(o), whole)
+func (b *referenceBackend) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
+	b.fake.note("read%v whole=%v", readText(o), kind == replica.LongRead)
 	if b.fake.err != nil {
 		return b.fake.err
 	}
-	return b.Store.Read(ctx, o, whole, f)
+	return b.Store.Read(ctx, o, kind, f)
 }
 
 func (b *referenceBackend) History(ctx context.Context, o frontend.ReadOptions) (history.History, error) {

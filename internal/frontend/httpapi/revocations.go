@@ -8,6 +8,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 )
 
@@ -90,7 +91,7 @@ func (im *importer) dropRecordedRevocations() error {
 	im.renewDeadline()
 	ctx, cancel := im.c.req.WithDeadline()
 	defer cancel()
-	return im.c.api.backend.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+	return im.c.api.backend.Read(ctx, frontend.ReadOptions{}, replica.LongRead, func(v *kv.View) error {
 		im.revocations = slices.DeleteFunc(im.revocations, func(r revocation) bool {
 			if _, inUse := v.State().Token(r.name); inUse {
 				r.expired = 0 // its TTL has been restarted, or it is another token

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 )
 
@@ -24,9 +25,11 @@ func (b delayedBackend) Propose(ctx context.Context, c *kv.Command) (kv.Result, 
 	return b.Backend.Propose(ctx, c)
 }
 
-func (b delayedBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (b delayedBackend) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
 	time.Sleep(time.Second)
-	return b.Backend.Read(ctx, o, whole, f)
+	return b.Backend.Read(ctx, o, kind, f)
 }
 
 // The log names slow requests and their keys, but no values, and nothing that waits by design.

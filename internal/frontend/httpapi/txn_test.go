@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -380,13 +381,15 @@ type changingBackend struct {
 	reads int
 }
 
-func (b *changingBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (b *changingBackend) Read(
+	ctx context.Context, o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error,
+) error {
 	b.reads++
 	value := []byte(fmt.Sprint(b.reads))
 	b.do(kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{
 		{Op: kv.OpPut, Key: "a", Value: value}, {Op: kv.OpPut, Key: "b", Value: value},
 	}}})
-	return b.referenceBackend.Read(ctx, o, whole, f)
+	return b.referenceBackend.Read(ctx, o, kind, f)
 }
 
 // A transaction that only reads is not in the log, but sees all keys at the same revision.

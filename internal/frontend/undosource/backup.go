@@ -130,7 +130,7 @@ func (u *Finder) WarnOfLaterValues() {
 }
 
 func (u *Finder) findLaterValues(ctx context.Context) (bool, error) {
-	o := frontend.ReadOptions{Stale: true, ShowHidden: u.Request.SeesHidden()}
+	o := frontend.ReadOptions{Consistency: frontend.Stale, ShowHidden: u.Request.SeesHidden()}
 	h, err := u.Store.History(ctx, o) // h is at least as new as the base
 	if err != nil {
 		return false, err

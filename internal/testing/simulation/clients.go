@@ -11,6 +11,7 @@ import (
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/simulation/engine"
@@ -235,7 +236,8 @@ func (h *clientHistory) client(c int) {
 		prefix := engine.Pick(h.rand, []string{"", "k/", "r/"})
 		h.read(m.process, c, "list", record.Prefix(prefix), frontend.ReadOptions{}, timeout, done)
 	case 18:
-		h.read(m.process, c, "stale", record.SingleKey(key("k/")), frontend.ReadOptions{Stale: true}, timeout, done)
+		stale := frontend.ReadOptions{Consistency: frontend.Stale}
+		h.read(m.process, c, "stale", record.SingleKey(key("k/")), stale, timeout, done)
 	case 19:
 		revision := max(1, h.lastRev-int64(h.rand.IntN(20)))
 		h.read(m.process, c, "past", record.Prefix("k/"), frontend.ReadOptions{Revision: revision}, timeout, done)
@@ -453,13 +455,18 @@ func (h *clientHistory) linearize(p *process, timeout time.Duration, done func(e
 // read reads a span of keys.
 func (h *clientHistory) read(p *process, client int, kind string, span record.Span, o frontend.ReadOptions,
 	timeout time.Duration, done func(error)) {
-	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
+	stale := o.Consistency != frontend.Linearizable || o.Revision > 0
+	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: stale}
 	look := func(err error) {
 		if p.machine.Shared.Applied.At() < max(p.atStart, p.status().SnapshotIndex) { // the real read would wait
 			err = errs.ReadTimeout
 		}
 		if err == nil {
-			err = p.node.Read(o, h.rand.Chance(0.2), func(v *kv.View) error {
+			readKind := replica.ShortRead
+			if h.rand.Chance(0.2) {
+				readKind = replica.LongRead
+			}
+			err = p.node.Read(o, readKind, func(v *kv.View) error {
 				op.revision = v.Revision()
 				v.Ascend(span, func(e record.Entry) bool { op.entries = append(op.entries, e); return true })
 				return nil
@@ -481,7 +488,7 @@ func (h *clientHistory) read(p *process, client int, kind string, span record.Sp
 		}
 		done(err)
 	}
-	if o.Stale {
+	if o.Consistency != frontend.Linearizable {
 		look(nil)
 		return
 	}

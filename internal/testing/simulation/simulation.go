@@ -48,6 +48,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consensus"
@@ -109,7 +110,7 @@ type Node interface {
 	// and the leader has recorded that the given leases are renewed.
 	Linearize(renew ...int64) *consensus.ReadBatch
 	// Read calls f with the present data, or with that of o.Revision. whole reports whether f takes long.
-	Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error
+	Read(o frontend.ReadOptions, kind replica.ReadKind, f func(*kv.View) error) error
 	// Subscribe starts a watch, and returns the changes before it.
 	Subscribe(watch.Filter) (*watch.Watcher, history.History, error)
 	// FanOut delivers the changes from revision next to the watchers, and returns the revision to continue from.
