@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/importer"
 )
 
 func (s *tokenStore) changeAuth(changes ...kv.AuthChange) {
@@ -20,7 +21,7 @@ var rootUser = []kv.AuthChange{{Op: kv.AddUser, User: kv.Root}, {Op: kv.GrantRol
 // An import of protected keys fails before it writes any key, unless the target already requires authentication.
 func TestProtectedKeysStayProtected(t *testing.T) {
 	var keys strings.Builder
-	for i := range 2 * maxChunkLines {
+	for i := range 2 * importer.MaxChunkLines {
 		fmt.Fprintf(&keys, `{"key":"k%04d","value":""}`+"\n", i)
 	}
 	backupOf := func(s *tokenStore, by, query string) string {

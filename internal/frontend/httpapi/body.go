@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/base/textfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/frontend/importer"
 )
 
 // This file reads request bodies, and limits their size and duration.
@@ -277,6 +278,8 @@ func readMemberID(r *kvjson.Reader) (uint64, error) {
 //
 // The client must also send at a minimum rate, not counting the time that raft takes. Otherwise a client that sends a
 // byte now and then could occupy one of the few slots for imports forever. An explicit timeout= also ends the body.
+//
+// All errors except io.EOF wrap importer.ErrBodyStopped.
 type bodyReader struct {
 	c        *Call
 	waited   time.Duration // time spent waiting for the client
@@ -287,9 +290,6 @@ const (
 	importProgress = 30 * time.Second // in this much waiting time, at least importPiece bytes must arrive
 	importPiece    = 64 << 10
 )
-
-// errBodyStopped is wrapped by all errors of bodyReader.
-var errBodyStopped = errors.New("the body ended early")
 
 func (b *bodyReader) Read(p []byte) (int, error) {
 	c := b.c
@@ -326,5 +326,5 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	if late {
 		c.bodyPending = false // the rest of the body is not needed, so keep the deadline
 	}
-	return n, fmt.Errorf("%w: %v", errBodyStopped, err)
+	return n, fmt.Errorf("%w: %v", importer.ErrBodyStopped, err)
 }

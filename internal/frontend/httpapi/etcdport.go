@@ -24,7 +24,7 @@ import (
 //     metrics, therefore reaches no key. A required header would not do, because the proxy's clients could send it.
 //   - Backups of users and whole restores require all rights (checkEtcdPortRights).
 //   - A put requires the right to read its key (checkPutsAreReadable).
-//   - A restore creates no tokens other than users and roles (hasOnlyUsers).
+//   - A restore creates no tokens other than users and roles (restore.Options.OnlyUsers).
 //   - Web pages from other origins cannot send any request (checkEtcdPortOrigin).
 
 // etcdPortCalls lists the calls that the etcd port serves, by the first segment of their path after /v1. The comments
@@ -160,9 +160,4 @@ func (c *Call) checkPutsAreReadable(command *kv.Command) error {
 		return nil
 	}
 	return c.req.CheckRead(keys...)
-}
-
-// hasOnlyUsers reports whether all tokens are users or roles, which etcd's API can create too.
-func hasOnlyUsers(tokens []kv.SavedToken) bool {
-	return !slices.ContainsFunc(tokens, func(t kv.SavedToken) bool { return !t.User })
 }

@@ -21,6 +21,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
+	"pontoon/internal/frontend/importer"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -116,9 +117,9 @@ func TestImportMany(t *testing.T) {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	if want := fmt.Sprintf(`{"put":%d,"deleted":0,"skipped":0,"revision":%d}`+"\n", lines, lines); w.Code != 200 ||
-		w.Body.String() != want || ops != maxChunkLines {
+		w.Body.String() != want || ops != importer.MaxChunkLines {
 		t.Errorf("the import returned %d %q with chunks of up to %d lines, want 200 %q with chunks of %d",
-			w.Code, w.Body, ops, want, maxChunkLines)
+			w.Code, w.Body, ops, want, importer.MaxChunkLines)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/restore"
 )
 
 // revokedAt is when backupWithDeleted deletes its tokens, in Unix milliseconds.
@@ -93,7 +94,7 @@ func TestRestoreOfRecordedRevocations(t *testing.T) {
 // Revocations survive any number of restores, however many commands they need. A user may have been called root.
 func TestRevocationsSurviveRepeatedRestores(t *testing.T) {
 	names := []string{"root"}
-	for i := range maxChunkRevocations + 1 {
+	for i := range restore.MaxChunkRevocations + 1 {
 		names = append(names, fmt.Sprintf("%0*d", kv.MaxName, i))
 	}
 	backup := backupWithDeleted(t, names...)

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"sync"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/importer"
 )
 
 // fromBody returns the selected keys of the backup in the request's body.
@@ -31,17 +33,17 @@ func (c *Call) readBackupBody(limits backupfile.Limits, visit func(*backupfile.L
 
 	options := backupfile.Options{Limits: limits, Backup: true, Reserve: c.resizeBody}
 	lines := backupfile.NewReader(&bodyReader{c: c}, options)
-	checkProtection := sync.OnceValue(c.checkProtection)
+	checkProtection := sync.OnceValue(func() error { return importer.CheckProtection(&c.req, c.api.backend) })
 	err := lines.Each(func(l backupfile.Line) error {
-		if l.Protected {
+		if l.Protected && !c.opt.isOn(optAllowAnonymous) {
 			if err := checkProtection(); err != nil {
 				return err
 			}
 		}
 		return visit(&l)
 	})
-	if errors.Is(err, errBodyStopped) {
-		return lines.Incomplete(lineText(lines.LineNumber()) + ": " + err.Error())
+	if errors.Is(err, importer.ErrBodyStopped) {
+		return lines.Incomplete(fmt.Sprintf("line %d: %v", lines.LineNumber(), err))
 	}
 	return err
 }

@@ -1,4 +1,4 @@
-package httpapi
+package restore
 
 import (
 	"errors"
@@ -7,9 +7,10 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/backupfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
-	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/importer"
 )
 
 // A restore keeps the certificates revoked that were revoked in the backup's cluster. It does so even if it restores no
@@ -17,7 +18,8 @@ import (
 // its keys, so a restore that cannot record a revocation fails before it has written a key.
 
 const (
-	maxChunkRevocations = 1_000
+	// MaxChunkRevocations is the maximum number of revocations in one command.
+	MaxChunkRevocations = 1_000
 	revocationBytes     = 100 // memory for a revocation, in addition to its name
 
 	// The members of a new cluster announce their feature levels within levelWait, unless one of them is down.
@@ -33,17 +35,23 @@ type revocation struct {
 	expired int64 // when the backup's token has expired, unless its TTL was restarted after the backup
 }
 
-// addRevocation keeps the revocation that a token line implies, if any, for restoreRevocations.
-func (im *importer) addRevocation(t *kv.SavedToken, expired bool) error {
+// revocations has those that have been read from the backup, but not recorded in the cluster yet.
+type revocations struct {
+	target  *importer.Target
+	pending []revocation
+}
+
+// add keeps the revocation that the token of a line implies, if any.
+func (rs *revocations) add(t *kv.SavedToken, l *backupfile.Line) error {
 	r := revocation{name: t.Name, revoked: t.Revoked}
-	if expired {
+	if l.Expired {
 		r.expired = t.Expires
 	}
 	if max(r.revoked, r.expired) <= 0 || kv.CheckTokenName(t.Name) != nil {
 		return nil
 	}
-	im.revocations = append(im.revocations, r)
-	return im.c.reserveBody(revocationBytes + len(t.Name))
+	rs.pending = append(rs.pending, r)
+	return rs.target.Reserve(revocationBytes + len(t.Name))
 }
 
 // errRevocation is the cause of the errors from cannotRevoke.
@@ -54,18 +62,18 @@ func cannotRevoke(r revocation, why, hint string) error {
 	return &errs.Error{Err: errRevocation, Detail: detail, Hint: hint}
 }
 
-// restoreRevocations records the revocations that have been read since its last call.
-func (im *importer) restoreRevocations() error {
-	if err := im.dropRecordedRevocations(); err != nil {
+// record records the revocations that have been read since its last call.
+func (rs *revocations) record() error {
+	if err := rs.dropRecorded(); err != nil {
 		return err
 	}
-	for chunk := range slices.Chunk(im.revocations, maxChunkRevocations) {
-		switch err := im.proposeRevocations(chunk); {
+	for chunk := range slices.Chunk(rs.pending, MaxChunkRevocations) {
+		switch err := rs.propose(chunk); {
 		case errors.Is(err, errs.Unsupported), errors.Is(err, errs.NewCluster):
 			return cannotRevoke(chunk[0], "the cluster has not reached feature level 3",
 				"repeat the restore when all members are running and upgraded")
 		case errors.Is(err, errs.Forbidden):
-			return cannotRevoke(chunk[0], "the token "+im.c.req.Token.Name+" may not restore tokens",
+			return cannotRevoke(chunk[0], "the token "+rs.target.Request.Token.Name+" may not restore tokens",
 				"restore the backup with all rights, or select keys with pontoon restore --prefix")
 		case err != nil:
 			return err
@@ -73,26 +81,23 @@ func (im *importer) restoreRevocations() error {
 	}
 
 	// The command skips names that are in use. Checking afterward also finds a token that was created meanwhile.
-	for _, r := range im.revocations {
-		if existing, inUse := im.c.api.backend.Token(r.name); inUse && existing.Revoked < r.revoked {
+	for _, r := range rs.pending {
+		if existing, inUse := rs.target.Request.Access.Tokens.Token(r.name); inUse && existing.Revoked < r.revoked {
 			return cannotRevoke(r, "they would be valid for this cluster's token with that name",
 				"delete that token and create it again, which revokes all its certificates; then repeat the restore")
 		}
 	}
-	im.revocations = nil
+	rs.pending = nil
 	return nil
 }
 
-// dropRecordedRevocations forgets the revocations that the cluster already has, as is usual for its own backups.
-func (im *importer) dropRecordedRevocations() error {
-	if len(im.revocations) == 0 {
+// dropRecorded forgets the revocations that the cluster already has, as is usual for its own backups.
+func (rs *revocations) dropRecorded() error {
+	if len(rs.pending) == 0 {
 		return nil
 	}
-	im.renewDeadline()
-	ctx, cancel := im.c.req.WithDeadline()
-	defer cancel()
-	return im.c.api.backend.Read(ctx, frontend.ReadOptions{}, replica.LongRead, func(v *kv.View) error {
-		im.revocations = slices.DeleteFunc(im.revocations, func(r revocation) bool {
+	return rs.target.Read(replica.LongRead, func(v *kv.View) error {
+		rs.pending = slices.DeleteFunc(rs.pending, func(r revocation) bool {
 			if _, inUse := v.State().Token(r.name); inUse {
 				r.expired = 0 // its TTL has been restarted, or it is another token
 			}
@@ -102,14 +107,14 @@ func (im *importer) dropRecordedRevocations() error {
 	})
 }
 
-// proposeRevocations records revocations with one command.
-func (im *importer) proposeRevocations(chunk []revocation) error {
+// propose records revocations with one command.
+func (rs *revocations) propose(chunk []revocation) error {
 	command := kv.Command{Op: kv.OpRestoreRevocations}
 	for _, r := range chunk {
 		command.Saved = append(command.Saved, kv.SavedRevocation(r.name, max(r.revoked, r.expired)))
 	}
 	for began := time.Now(); ; time.Sleep(levelPollInterval) {
-		_, err := im.propose(command)
+		_, err := rs.target.Propose(command)
 		if !errors.Is(err, errs.NewCluster) || time.Since(began) >= levelWait {
 			return err
 		}
