@@ -12,6 +12,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/cli/core"
+	"pontoon/internal/cli/display"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
 )
@@ -33,17 +35,17 @@ values, and asks before it changes anything. To review the values, use pontoon d
 	f := addMatchFlags(command)
 	ifRevision := command.Flags().String("if-revision", "", "make exactly the changes that pontoon diff has shown, "+
 		"given the `GUARD` that it prints last; with a plain revision, only check that no key has changed since")
-	yes := addYesFlag(command)
-	return clusterCommand(command, 1, 1, func(c *call) error {
+	yes := core.AddYesFlag(command)
+	return core.ClusterCommand(command, 1, 1, func(c *core.Call) error {
 		if c.Flag("if-revision").Changed {
 			if err := setCondition(&f.options, *ifRevision); err != nil {
 				return err
 			}
 		}
 		if *yes {
-			return c.withMatch(f, (*match).apply)
+			return withMatch(c, f, (*match).apply)
 		}
-		return c.withMatch(f, (*match).confirmAndApply)
+		return withMatch(c, f, (*match).confirmAndApply)
 	})
 }
 
@@ -56,7 +58,7 @@ func setCondition(o *client.ApplyOptions, value string) error {
 	}
 	revision, err := strconv.ParseInt(value, 10, 64)
 	if err != nil || revision < 1 {
-		return &exitError{2, fmt.Sprintf("--if-revision must be at least 1, or the last word of pontoon diff, not %q", value)}
+		return core.Exit(2, fmt.Sprintf("--if-revision must be at least 1, or the last word of pontoon diff, not %q", value))
 	}
 	o.IfRevision = revision
 	return nil
@@ -67,7 +69,7 @@ func (m *match) apply() error {
 	if err != nil {
 		return err
 	}
-	return m.report(done, listChanges(done.Changes)+m.describeApplied(done))
+	return m.call.Report(done, listChanges(done.Changes)+m.describeApplied(done))
 }
 
 // confirmAndApply applies exactly the plan that the user has seen. It keeps a copy of the source for that, because
@@ -87,22 +89,22 @@ func (m *match) confirmAndApply() error {
 		return err
 	}
 	if len(plan.Changes) == 0 {
-		return m.report(plan, m.describeApplied(plan))
+		return m.call.Report(plan, m.describeApplied(plan))
 	}
-	cluster, err := m.describeCluster()
+	cluster, err := m.call.DescribeCluster()
 	if err != nil {
 		return err
 	}
-	m.PrintErr(cluster + "\n" + listChanges(plan.Changes))
+	m.call.PrintErr(cluster + "\n" + listChanges(plan.Changes))
 	if i := slices.IndexFunc(plan.Changes, hasLease); i >= 0 { // the member would refuse the plan after the question
 		refusal := undo.LeasedKeyError(plan.Changes[i].Key())
 		code := 2
 		if m.options.Guard != "" {
 			code = 4
 		}
-		return &exitError{code, refusal.Detail + "\n" + refusal.Hint}
+		return core.Exit(code, refusal.Detail+"\n"+refusal.Hint)
 	}
-	if err := m.confirm(false); err != nil {
+	if err := m.call.Confirm(); err != nil {
 		return err
 	}
 
@@ -112,11 +114,11 @@ func (m *match) confirmAndApply() error {
 	if m.options.IfRevision == 0 { // a plain revision already allows no other changes
 		m.options.Guard = plan.Guard
 	}
-	done, err := m.Apply(m.Context(), m.prefix, saved, &m.options)
+	done, err := m.call.Apply(m.call.Context(), m.prefix, saved, &m.options)
 	if err != nil {
 		return err
 	}
-	return m.report(done, m.describeApplied(done))
+	return m.call.Report(done, m.describeApplied(done))
 }
 
 func hasLease(change api.KeyChange) bool { return change.Before != nil && change.Before.Lease != 0 }
@@ -133,7 +135,7 @@ func listChanges(changes []api.KeyChange) string {
 		} else if change.After == nil {
 			action = "delete"
 		}
-		name := printableKey(change.Key())
+		name := display.Key(change.Key())
 		if hasLease(change) {
 			name += leaseMark
 		}
@@ -146,7 +148,7 @@ func (m *match) describeApplied(done api.Applied) string {
 	if len(done.Changes) == 0 {
 		return fmt.Sprintf("The keys already match at revision %d.\n", done.Revision)
 	}
-	rollback := m.commandLine("undo", "--change", fmt.Sprint(done.Revision), "--prefix", m.prefix, "--whole")
+	rollback := m.call.CommandLine("undo", "--change", fmt.Sprint(done.Revision), "--prefix", m.prefix, "--whole")
 	return fmt.Sprintf("Changed %s at revision %d. To reverse this, run: %s\n",
-		countKeys(len(done.Changes)), done.Revision, rollback)
+		display.CountKeys(len(done.Changes)), done.Revision, rollback)
 }

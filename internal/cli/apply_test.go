@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"pontoon/client"
+	"pontoon/internal/testing/clitest"
 	"pontoon/pontoontest"
 )
 
@@ -30,12 +32,12 @@ func writeFiles(t *testing.T, dir string, files map[string]string) {
 func TestDiffAndApply(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
-	u.succeed("put prod/host old", "put prod/obsolete x", "put prod/lock me --ttl 1h")
+	u.Succeed("put prod/host old", "put prod/obsolete x", "put prod/lock me --ttl 1h")
 	dir := t.TempDir()
 	writeFiles(t, dir, map[string]string{"host": "new\n", "empty": "", "logo": "\x89\x00", "title\x1b": "\x1b[2J\u202e\r\n"})
-	source := " " + oneWord(dir) + " --prefix prod/ --delete --trim-line-break=false"
+	source := " " + clitest.OneWord(dir) + " --prefix prod/ --delete --trim-line-break=false"
 
-	code, stdout, stderr := runCommand(t, append(words("diff"+source), "--endpoints", u.endpoint)...)
+	code, stdout, stderr := runCommand(t, append(clitest.Words("diff"+source), "--endpoints", u.Endpoint)...)
 	want := `--- /dev/null
 +++ prod/empty
 --- prod/host
@@ -59,28 +61,28 @@ func TestDiffAndApply(t *testing.T) {
 +⟨\x1b⟩[2J⟨\u202e⟩⟨\r⟩
 5 keys would change. To apply only what you see here, use --if-revision GUARD
 `
-	want = strings.Replace(want, "SUM", fmt.Sprintf("%x", digest([]byte("\x89\x00"))), 1)
+	want = strings.Replace(want, "SUM", fmt.Sprintf("%x", sha256.Sum256([]byte("\x89\x00"))), 1)
 	stdout = regexp.MustCompile(`4-[0-9a-f]{24}`).ReplaceAllString(stdout, "GUARD")
 	if code != 4 || stdout != want || stderr != "" {
 		t.Errorf("diff: exit code %d, %q and\n%s\nwant 4 and\n%s", code, stderr, stdout, want)
 	}
 
-	u.run("apply "+oneWord(dir)+" --yes", "--prefix is required")
-	u.run("apply "+oneWord(dir)+" --prefix prod --yes", "must end in a slash")
-	u.run("apply"+source+" --if-revision 0 --yes", "must be at least 1")
-	u.run("apply"+source+" --if-revision 2 --yes", `"prod/obsolete" was changed at revision 3`)
-	u.runWith(os.Stdin, "apply"+source, "overwrite  prod/host\n.*add --yes")
-	u.runWith(strings.NewReader("n\n"), "apply"+source, "not confirmed")
-	u.runWith(answer{func() { u.succeed("put prod/hotfix x") }, "y"}, "apply"+source, `"prod/hotfix" was changed`)
+	u.Run("apply "+clitest.OneWord(dir)+" --yes", "--prefix is required")
+	u.Run("apply "+clitest.OneWord(dir)+" --prefix prod --yes", "must end in a slash")
+	u.Run("apply"+source+" --if-revision 0 --yes", "must be at least 1")
+	u.Run("apply"+source+" --if-revision 2 --yes", `"prod/obsolete" was changed at revision 3`)
+	u.RunWith(os.Stdin, "apply"+source, "overwrite  prod/host\n.*add --yes")
+	u.RunWith(strings.NewReader("n\n"), "apply"+source, "not confirmed")
+	u.RunWith(clitest.Answer(func() { u.Succeed("put prod/hotfix x") }, "y"), "apply"+source, `"prod/hotfix" was changed`)
 
 	// The user confirms the files as they were.
 	edit := func() { writeFiles(t, dir, map[string]string{"host": "unseen"}) }
-	u.runWith(answer{edit, "y"}, "apply"+source, "Changed 6 keys at revision 6. .*undo --change 6 .*<nil>")
-	u.run("get prod/host", "^new\n <nil>")
-	u.run("apply"+source+" --yes", `^  overwrite  prod/host\nChanged 1 key at revision 7\.`)
-	u.runWith(os.Stdin, "apply"+source, "^The keys already match at revision 7.\n <nil>")
-	u.run("get prod/lock", "^me <nil>")
-	u.run("export --prefix typo/", "found no key")
+	u.RunWith(clitest.Answer(edit, "y"), "apply"+source, "Changed 6 keys at revision 6. .*undo --change 6 .*<nil>")
+	u.Run("get prod/host", "^new\n <nil>")
+	u.Run("apply"+source+" --yes", `^  overwrite  prod/host\nChanged 1 key at revision 7\.`)
+	u.RunWith(os.Stdin, "apply"+source, "^The keys already match at revision 7.\n <nil>")
+	u.Run("get prod/lock", "^me <nil>")
+	u.Run("export --prefix typo/", "found no key")
 }
 
 // Deploys in quick succession have a row each, and the undo of each is one revision, even if it only deleted keys.
@@ -95,14 +97,14 @@ func TestHistoryOfDeploys(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		writeFiles(t, dir, files)
-		u.succeed("apply " + oneWord(dir) + " --prefix p/ --delete --yes")
+		u.Succeed("apply " + clitest.OneWord(dir) + " --prefix p/ --delete --yes")
 	}
-	u.run("history", "--change 2 .*\n.*--change 3 .*\n.*--change 4 .*\n.*--change 5 ")
-	u.run("undo --change 5 --yes", "2 keys are back.* --change 6 ")
+	u.Run("history", "--change 2 .*\n.*--change 3 .*\n.*--change 4 .*\n.*--change 5 ")
+	u.Run("undo --change 5 --yes", "2 keys are back.* --change 6 ")
 
 	// The keys of an ordinary delete still come back one by one.
-	u.succeed("del --prefix p/")
-	u.run("undo --change 7 --yes", "3 keys are back.* --change 8-10 ")
+	u.Succeed("del --prefix p/")
+	u.Run("undo --change 7 --yes", "3 keys are back.* --change 8-10 ")
 }
 
 func TestJSONHasNoControlCharacters(t *testing.T) {
@@ -111,16 +113,16 @@ func TestJSONHasNoControlCharacters(t *testing.T) {
 	dir := t.TempDir()
 	value := "x" + strings.Repeat("\u009b\u00a7", 2000) // a long value is encoded in parts, which end within a character
 	writeFiles(t, dir, map[string]string{"\u009b": value, "b": "xx" + value})
-	for _, line := range []string{"diff --json " + oneWord(dir), "apply --json --yes " + oneWord(dir), "export"} {
-		_, stdout, stderr := runCommand(t, append(words(line), "--prefix=p/", "--endpoints", u.endpoint)...)
+	for _, line := range []string{"diff --json " + clitest.OneWord(dir), "apply --json --yes " + clitest.OneWord(dir), "export"} {
+		_, stdout, stderr := runCommand(t, append(clitest.Words(line), "--prefix=p/", "--endpoints", u.Endpoint)...)
 		if strings.Contains(stdout, "\u009b") || !strings.Contains(stdout, `"p/\u009b"`) {
 			t.Errorf("%s: got %.200q and %q, want U+009B to be escaped", line, stdout, stderr)
 		}
 	}
 
-	_, export, _ := runCommand(t, "export", "--prefix=p/", "--endpoints", u.endpoint)
-	u.runWith(strings.NewReader(export), "diff - --prefix p/ --delete", "No keys differ")
-	if _, stored, _ := runCommand(t, "get", "p/\u009b", "--endpoints", u.endpoint); stored != value {
+	_, export, _ := runCommand(t, "export", "--prefix=p/", "--endpoints", u.Endpoint)
+	u.RunWith(strings.NewReader(export), "diff - --prefix p/ --delete", "No keys differ")
+	if _, stored, _ := runCommand(t, "get", "p/\u009b", "--endpoints", u.Endpoint); stored != value {
 		t.Errorf("the stored value differs from the file: %.200q", stored)
 	}
 }
@@ -130,29 +132,29 @@ func TestApplyLargeSource(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	dir := t.TempDir()
-	apply := "apply " + oneWord(dir) + " --prefix p/ --yes"
+	apply := "apply " + clitest.OneWord(dir) + " --prefix p/ --yes"
 	for i := range 9 {
 		writeFiles(t, dir, map[string]string{fmt.Sprint(i): strings.Repeat("v", 1<<20)})
 		if i%3 == 2 {
-			u.run(apply, "Changed 3 keys")
+			u.Run(apply, "Changed 3 keys")
 		}
 	}
-	u.run(strings.Replace(apply, "p/ --yes", "q/ --yes", 1), "one transaction is limited to 4.0 MiB")
+	u.Run(strings.Replace(apply, "p/ --yes", "q/ --yes", 1), "one transaction is limited to 4.0 MiB")
 	if err := os.Symlink("0", filepath.Join(dir, "link")); err != nil {
 		t.Fatal(err)
 	}
-	u.run(apply, "is a symbolic link")
+	u.Run(apply, "is a symbolic link")
 }
 
 func TestRestoreDoesNotDeleteAllKeys(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
-	file := oneWord(filepath.Join(t.TempDir(), "backup"))
-	u.succeed("put staging/a 1", "put prod/lock 1 --ttl 1h", "backup "+file, "put prod/a 1", "put staging/b 1")
+	file := clitest.OneWord(filepath.Join(t.TempDir(), "backup"))
+	u.Succeed("put staging/a 1", "put prod/lock 1 --ttl 1h", "backup "+file, "put prod/a 1", "put staging/b 1")
 	for _, selection := range []string{"--prefix prod/", "--prefix staging/ --prefix prod/", "--match prod/*"} {
-		u.run("restore "+file+" --delete --yes "+selection, `has no key without a lease for "prod/`)
+		u.Run("restore "+file+" --delete --yes "+selection, `has no key without a lease for "prod/`)
 	}
-	u.run("restore "+file+" --delete --yes --prefix staging/", "1 key was deleted")
+	u.Run("restore "+file+" --delete --yes --prefix staging/", "1 key was deleted")
 }
 
 // After an export of random keys, diff finds nothing, and apply recreates the keys.

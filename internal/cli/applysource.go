@@ -11,6 +11,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/cli/backupsource"
+	"pontoon/internal/cli/core"
+	"pontoon/internal/cli/display"
 	"pontoon/internal/cli/keyfiles"
 	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
@@ -22,10 +25,10 @@ import (
 func onlyFolder(prefixes []string) (string, error) {
 	switch {
 	case len(prefixes) != 1 || prefixes[0] == "":
-		return "", &exitError{2, "exactly one --prefix is required, such as --prefix prod/"}
+		return "", core.Exit(2, "exactly one --prefix is required, such as --prefix prod/")
 	case !strings.HasSuffix(prefixes[0], "/"):
-		return "", &exitError{2, fmt.Sprintf("--prefix must end in a slash, because prod would include production; "+
-			"did you mean %q?", prefixes[0]+"/")}
+		return "", core.Exit(2, fmt.Sprintf("--prefix must end in a slash, because prod would include production; "+
+			"did you mean %q?", prefixes[0]+"/"))
 	}
 	return prefixes[0], nil
 }
@@ -37,7 +40,7 @@ type matchFlags struct {
 	noGit    bool
 	trim     bool
 	options  client.ApplyOptions
-	backup   sourceFlags
+	backup   backupsource.Flags
 }
 
 // trimFlag has a third state: if it is absent, the user has not chosen yet.
@@ -50,7 +53,7 @@ func addMatchFlags(c *cobra.Command) *matchFlags {
 	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
 	c.Flags().BoolVar(&f.noGit, "no-git", false, "read all files of a Git checkout as they are, including ignored ones")
 	c.Flags().BoolVar(&f.trim, trimFlag, false, "leave out the final line break of one-line values; to keep it, add =false")
-	c.Flags().StringVar(&f.backup.identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
+	c.Flags().StringVar(&f.backup.Identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
 	c.Flags().BoolVar(&f.options.AllowAnonymous, "allow-anonymous", false,
 		"accept an export from a cluster that required authentication, even if this one does not")
 	return f
@@ -67,7 +70,7 @@ would add one to an existing one-line value, the command stops until you choose 
 
 // match is a source that is compared with the keys under a prefix.
 type match struct {
-	*call
+	call    *core.Call
 	prefix  string
 	options client.ApplyOptions
 	source  keyfiles.Source
@@ -78,23 +81,23 @@ type match struct {
 }
 
 // withMatch opens the source in the command's argument, and calls run.
-func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
+func withMatch(c *core.Call, f *matchFlags, run func(*match) error) error {
 	prefix, err := onlyFolder(f.prefixes)
 	if err != nil {
 		return err
 	}
 	renames := c.Flag("from-prefix").Changed
 	if renames && !strings.HasSuffix(f.from, "/") {
-		return &exitError{2, "--from-prefix must end in a slash, as in --from-prefix staging/"}
+		return core.Exit(2, "--from-prefix must end in a slash, as in --from-prefix staging/")
 	}
 
 	m := &match{call: c, prefix: prefix, options: f.options}
-	file, err := m.open(c.args[0], &f.backup, f.noGit)
+	file, err := m.open(c.Arguments[0], &f.backup, f.noGit)
 	switch {
 	case err != nil:
 		return err
 	case file == nil && renames:
-		return &exitError{2, "--from-prefix selects keys in a file; for a part of a directory, name that subdirectory"}
+		return core.Exit(2, "--from-prefix selects keys in a file; for a part of a directory, name that subdirectory")
 	case file != nil:
 		defer file.Close()
 		m.source, err = keyfiles.FromFile(file)
@@ -119,24 +122,24 @@ func (c *call) withMatch(f *matchFlags, run func(*match) error) error {
 }
 
 // open returns the content of a file. For a directory, it sets m.source instead.
-func (m *match) open(name string, from *sourceFlags, noGit bool) (io.ReadCloser, error) {
+func (m *match) open(name string, from *backupsource.Flags, noGit bool) (io.ReadCloser, error) {
 	switch {
 	case name == "": // as in a script with an unset variable; it must not mean the working directory
-		return nil, &exitError{2, "SOURCE must not be empty"}
-	case isSavedPlan(name):
-		return nil, &exitError{2, "this file has only the keys of one undo; finish the undo with pontoon restore"}
+		return nil, core.Exit(2, "SOURCE must not be empty")
+	case backupsource.IsSavedPlan(name):
+		return nil, core.Exit(2, "this file has only the keys of one undo; finish the undo with pontoon restore")
 	case name != "-" && !backup.InBucket(name):
 		if info, err := os.Stat(name); err == nil && info.IsDir() {
 			target := keyfiles.Target{Prefix: m.prefix, Delete: m.options.Delete, NoGit: noGit, List: m.storedKeys}
-			m.source = keyfiles.FromDirectory(m.Context(), name, target)
+			m.source = keyfiles.FromDirectory(m.call.Context(), name, target)
 			return nil, nil
 		}
 	}
-	if from.identity == "" && !backup.InBucket(name) && !backup.IsScheduled(name) {
-		return input(m.Command, name)
+	if from.Identity == "" && !backup.InBucket(name) && !backup.IsScheduled(name) {
+		return core.OpenInput(m.call.Command, name)
 	}
 
-	s, err := from.open(m.Command, name)
+	s, err := from.Open(m.call.Command, name)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +154,7 @@ func (m *match) open(name string, from *sourceFlags, noGit bool) (io.ReadCloser,
 }
 
 func (m *match) storedKeys() ([]api.Entry, error) {
-	list, err := m.List(m.Context(), client.Range{Prefix: m.prefix}, &client.ListOptions{KeysOnly: true})
+	list, err := m.call.List(m.call.Context(), client.Range{Prefix: m.prefix}, &client.ListOptions{KeysOnly: true})
 	return list.Items, err
 }
 
@@ -161,7 +164,7 @@ const storedPageKeys = 5000
 func (m *match) eachStored(visit func(*api.Entry)) error {
 	o := client.ListOptions{Limit: storedPageKeys}
 	for {
-		page, err := m.List(m.Context(), client.Range{Prefix: m.prefix}, &o)
+		page, err := m.call.List(m.call.Context(), client.Range{Prefix: m.prefix}, &o)
 		if err != nil {
 			return err
 		}
@@ -175,15 +178,8 @@ func (m *match) eachStored(visit func(*api.Entry)) error {
 	}
 }
 
-// printNotes says what a source has left out. It must have been read to its end.
-func printNotes(c *cobra.Command, n *keyfiles.Notes) {
-	for _, line := range n.Lines() {
-		c.PrintErrln(line)
-	}
-}
-
 func (m *match) sourceError(err error) error {
-	return fmt.Errorf("%s: %w", oneLine(m.args[0]), err)
+	return fmt.Errorf("%s: %w", display.OneLine(m.call.Arguments[0]), err)
 }
 
 // send converts the source to an export while a member reads it, and writes the export to sent too.
@@ -197,13 +193,13 @@ func (m *match) send(o client.ApplyOptions, sent io.Writer) (api.Applied, error)
 		w.CloseWithError(err)
 	}()
 
-	done, err := m.Apply(m.Context(), m.prefix, r, &o)
+	done, err := m.call.Apply(m.call.Context(), m.prefix, r, &o)
 	select {
 	case sourceErr := <-converted:
 		if sourceErr != nil { // the export lacks its last line, so it has certainly not been applied
 			return done, m.sourceError(sourceErr)
 		}
-		printNotes(m.Command, m.source.Notes)
+		backupsource.PrintNotes(m.call.Command, m.source.Notes)
 	default: // the member has not needed the rest
 	}
 	if e, is := errors.AsType[*client.Error](err); is && !m.canRestore {

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/clitest"
 )
 
 func TestApplyInWorkTree(t *testing.T) {
@@ -18,20 +20,20 @@ func TestApplyInWorkTree(t *testing.T) {
 		t.Fatalf("git init: %v\n%s", err, out)
 	}
 	writeFiles(t, repo, map[string]string{".gitignore": "*.key", "c/a": "1", "c/x.key": "1", "c/d/y.key": "1"})
-	source := " " + oneWord(filepath.Join(repo, "c")) + " --prefix p/ --delete"
+	source := " " + clitest.OneWord(filepath.Join(repo, "c")) + " --prefix p/ --delete"
 
-	u.succeed("put p/x.key 1 --ttl 1h", "put p/obsolete 1")
-	u.run("diff"+source, "^left out 2 files that Git ignores")
-	u.run("apply"+source+" --yes", "^left out 2 files .*Changed 2 keys")
-	u.succeed("put p/d/y.key generated")
-	u.run("diff"+source, `"p/d/y.key" exists`)
-	u.run("apply"+source+" --yes", `"p/d/y.key" exists`)
-	u.run("get p/d/y.key", "^generated")
-	u.run("diff"+source+" --no-git --names-only", "overwrite  p/d/y.key")
+	u.Succeed("put p/x.key 1 --ttl 1h", "put p/obsolete 1")
+	u.Run("diff"+source, "^left out 2 files that Git ignores")
+	u.Run("apply"+source+" --yes", "^left out 2 files .*Changed 2 keys")
+	u.Succeed("put p/d/y.key generated")
+	u.Run("diff"+source, `"p/d/y.key" exists`)
+	u.Run("apply"+source+" --yes", `"p/d/y.key" exists`)
+	u.Run("get p/d/y.key", "^generated")
+	u.Run("diff"+source+" --no-git --names-only", "overwrite  p/d/y.key")
 
-	u.succeed("del p/d/y.key")
+	u.Succeed("del p/d/y.key")
 	writeFiles(t, repo, map[string]string{".gitattributes": "* text=auto", "c/a": "1\r\n2\r\n"})
-	u.run("diff"+source, `replaced CRLF with LF, as git add would, in 1 uncommitted file, such as "p/a".*\n\+1\n\+2\n`)
+	u.Run("diff"+source, `replaced CRLF with LF, as git add would, in 1 uncommitted file, such as "p/a".*\n\+1\n\+2\n`)
 }
 
 // As in a shell, .. after a link is the parent of the link's target.
@@ -43,8 +45,8 @@ func TestSourceBesideLinkTarget(t *testing.T) {
 	if err := os.Symlink("releases/1", filepath.Join(dir, "current")); err != nil {
 		t.Fatal(err)
 	}
-	u.succeed("apply " + oneWord(dir+"/current/../c") + " --prefix p/ --yes")
-	u.run("get p/a", "^right")
+	u.Succeed("apply " + clitest.OneWord(dir+"/current/../c") + " --prefix p/ --yes")
+	u.Run("get p/a", "^right")
 }
 
 func TestFromPrefix(t *testing.T) {
@@ -55,15 +57,15 @@ func TestFromPrefix(t *testing.T) {
 	if err := os.Symlink("backup", link); err != nil {
 		t.Fatal(err)
 	}
-	u.succeed("put staging/db on", "put staging/db/host 2", "put prod/old 1", "backup "+oneWord(filepath.Join(dir, "backup")))
+	u.Succeed("put staging/db on", "put staging/db/host 2", "put prod/old 1", "backup "+clitest.OneWord(filepath.Join(dir, "backup")))
 
-	apply := "apply " + oneWord(link) + " --delete --yes --prefix "
-	u.run(apply+"new/", "name it with --from-prefix")
-	u.run(apply+"prod/ --from-prefix staging", "must end in a slash")
-	u.run(apply+"prod/ --from-prefix typo/", `no key without a lease under "typo/"`)
-	u.run("diff "+oneWord(dir)+" --prefix prod/ --from-prefix staging/", "selects keys in a file")
-	u.run(apply+"prod/ --from-prefix staging/", "Changed 3 keys")
-	u.run("ls --values", "^prod/db\ton\nprod/db/host\t2\nstaging/db\ton\nstaging/db/host\t2\n <nil>")
+	apply := "apply " + clitest.OneWord(link) + " --delete --yes --prefix "
+	u.Run(apply+"new/", "name it with --from-prefix")
+	u.Run(apply+"prod/ --from-prefix staging", "must end in a slash")
+	u.Run(apply+"prod/ --from-prefix typo/", `no key without a lease under "typo/"`)
+	u.Run("diff "+clitest.OneWord(dir)+" --prefix prod/ --from-prefix staging/", "selects keys in a file")
+	u.Run(apply+"prod/ --from-prefix staging/", "Changed 3 keys")
+	u.Run("ls --values", "^prod/db\ton\nprod/db/host\t2\nstaging/db\ton\nstaging/db/host\t2\n <nil>")
 }
 
 // The error for a large source names restore only if that command can load it.
@@ -79,13 +81,13 @@ func TestLargeImport(t *testing.T) {
 	}
 	consul := "[" + strings.Join(pairs, ",") + "]"
 
-	u.runWith(strings.NewReader(consul), "restore - --prefix p/ --yes", "5 keys are back")
-	u.runWith(strings.NewReader(consul), "diff - --prefix p/ --delete", "No keys differ")
-	u.succeed("del --prefix p/")
-	for args, want := range map[string]bool{"-": true, "- --from-prefix p/": false, oneWord(dir): false} {
+	u.RunWith(strings.NewReader(consul), "restore - --prefix p/ --yes", "5 keys are back")
+	u.RunWith(strings.NewReader(consul), "diff - --prefix p/ --delete", "No keys differ")
+	u.Succeed("del --prefix p/")
+	for args, want := range map[string]bool{"-": true, "- --from-prefix p/": false, clitest.OneWord(dir): false} {
 		var out strings.Builder
-		root := commands("", &out)
-		root.SetArgs(words("apply --yes --prefix p/ --endpoints " + u.endpoint + " " + args))
+		root := Root("", &out)
+		root.SetArgs(clitest.Words("apply --yes --prefix p/ --endpoints " + u.Endpoint + " " + args))
 		root.SetIn(strings.NewReader(consul))
 		got := fmt.Sprint(root.ExecuteContext(t.Context()))
 		if !strings.Contains(got, "too large") || strings.Contains(got, "pontoon restore") != want {
@@ -101,44 +103,44 @@ func TestRestoreFromOtherStores(t *testing.T) {
 		`{"key":"app/a","flags":0,"value":"MQ=="},{"key":"app/lock","flags":3304740253564472344,"value":""}]`
 	dir := t.TempDir()
 	writeFiles(t, dir, map[string]string{"etcd.json": `{"header":{},"kvs":[{"key":"dG9w","value":"Mg=="}],"count":1}`})
-	etcd := oneWord(filepath.Join(dir, "etcd.json"))
+	etcd := clitest.OneWord(filepath.Join(dir, "etcd.json"))
 
-	u.runWith(strings.NewReader(consul[:len(consul)-1]), "restore -", "incomplete")
+	u.RunWith(strings.NewReader(consul[:len(consul)-1]), "restore -", "incomplete")
 	const twice = `[{"key":"a","flags":0,"value":""},{"key":"a","flags":0,"value":"","namespace":"b"}]`
-	u.runWith(strings.NewReader(twice), "restore -", `"a" twice`)
-	u.runWith(strings.NewReader(consul), "restore -", "flags of 1 key.*1 folder.*1 key with a lease.*2 keys restored")
-	u.run("ls --values", "^app/a\t1\ntop\t1\n <nil>")
+	u.RunWith(strings.NewReader(twice), "restore -", `"a" twice`)
+	u.RunWith(strings.NewReader(consul), "restore -", "flags of 1 key.*1 folder.*1 key with a lease.*2 keys restored")
+	u.Run("ls --values", "^app/a\t1\ntop\t1\n <nil>")
 
 	// In a store that is in use, the import needs a confirmation, and can be undone.
-	u.runWith(strings.NewReader("n\n"), "restore "+etcd, "overwrite +1 key +top.*not confirmed")
-	u.succeed("restore " + etcd + " --yes")
-	u.run("restore "+etcd+" --yes", "already match.*<nil>")
-	u.run("ls --values", "^app/a\t1\ntop\t2\n <nil>")
-	u.succeed("undo top --yes")
-	u.run("get top", "^1 <nil>")
+	u.RunWith(strings.NewReader("n\n"), "restore "+etcd, "overwrite +1 key +top.*not confirmed")
+	u.Succeed("restore " + etcd + " --yes")
+	u.Run("restore "+etcd+" --yes", "already match.*<nil>")
+	u.Run("ls --values", "^app/a\t1\ntop\t2\n <nil>")
+	u.Succeed("undo top --yes")
+	u.Run("get top", "^1 <nil>")
 }
 
 func TestFinalLineBreak(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
-	u.succeed("put p/url old")
+	u.Succeed("put p/url old")
 	source := directory(t, map[string]string{"url": "new\n", "a": "1\n", "b": "2\r\n", "text": "1\n2\n"})
 	for _, command := range []string{"diff", "diff --names-only", "apply", "apply --yes", "apply --yes --if-revision 2"} {
-		got := u.exits(1, command+source)
+		got := exits(u, 1, command+source)
 		if !strings.Contains(got, `"p/url"`) || !strings.Contains(got, "--trim-line-break;") || !strings.Contains(got, "-break=false") {
 			t.Errorf("%s does not name the key and both choices:\n%s", command, got)
 		}
 	}
 
-	guard := u.review(source + " --trim-line-break")
-	u.exits(4, "apply --yes"+source+guard)
-	u.exits(0, "apply --yes --trim-line-break"+source+guard)
-	u.run("ls --values", `^p/a\t1\np/b\t2\np/text\t"1\\n2\\n"\np/url\tnew\n <nil>`)
+	guard := review(u, source+" --trim-line-break")
+	exits(u, 4, "apply --yes"+source+guard)
+	exits(u, 0, "apply --yes --trim-line-break"+source+guard)
+	u.Run("ls --values", `^p/a\t1\np/b\t2\np/text\t"1\\n2\\n"\np/url\tnew\n <nil>`)
 
 	// The guard shows that the reviewer has chosen. Afterward, there is nothing to choose.
-	u.exits(0, "apply --yes"+source+u.review(source+" --trim-line-break=false"))
-	u.run("get p/url", "^new\n <nil>")
-	u.run("diff"+source, "^No keys differ")
+	exits(u, 0, "apply --yes"+source+review(u, source+" --trim-line-break=false"))
+	u.Run("get p/url", "^new\n <nil>")
+	u.Run("diff"+source, "^No keys differ")
 }
 
 func TestNewKeysWithLineBreaks(t *testing.T) {
@@ -147,17 +149,17 @@ func TestNewKeysWithLineBreaks(t *testing.T) {
 	source := directory(t, map[string]string{"a": "1\n", "b": "2\r\n", "c": "3", "text": "1\n2\n"})
 	const remark = `2 new one-line values end in a line break, such as "p/a"`
 	for flags, want := range map[string]int{"": 1, " --names-only": 1, " --json": 1, " --trim-line-break": 0, " --trim-line-break=false": 0} {
-		if got := u.exits(4, "diff"+source+flags); strings.Count(got, remark) != want {
+		if got := exits(u, 4, "diff"+source+flags); strings.Count(got, remark) != want {
 			t.Errorf("diff%s prints this, want the remark %d times:\n%s", flags, want, got)
 		}
 	}
-	u.exits(0, "apply --yes"+source)
-	u.run("get p/b", "^2\r\n <nil>")
+	exits(u, 0, "apply --yes"+source)
+	u.Run("get p/b", "^2\r\n <nil>")
 
 	// An export is copied as it is.
-	u.succeed("put q/a 1")
-	u.runWith(strings.NewReader(u.exits(0, "export --prefix p/")), "apply - --from-prefix p/ --prefix q/ --yes", "Changed 4 keys")
-	u.run("get q/a", "^1\n <nil>")
+	u.Succeed("put q/a 1")
+	u.RunWith(strings.NewReader(exits(u, 0, "export --prefix p/")), "apply - --from-prefix p/ --prefix q/ --yes", "Changed 4 keys")
+	u.Run("get q/a", "^1\n <nil>")
 }
 
 func TestFinalLineBreakOnALaterPage(t *testing.T) {
@@ -168,7 +170,7 @@ func TestFinalLineBreakOnALaterPage(t *testing.T) {
 		fmt.Fprintf(&export, `{"key":"p/%d","value":""}`+"\n", i)
 	}
 	fmt.Fprintf(&export, `{"end":true,"items":%d,"revision":1}`+"\n", storedPageKeys)
-	u.runWith(strings.NewReader(export.String()), "apply - --prefix p/ --yes", "Changed.*<nil>")
-	u.succeed("put p/url old")
-	u.run("diff"+directory(t, map[string]string{"url": "new\n"}), "would gain a final line break")
+	u.RunWith(strings.NewReader(export.String()), "apply - --prefix p/ --yes", "Changed.*<nil>")
+	u.Succeed("put p/url old")
+	u.Run("diff"+directory(t, map[string]string{"url": "new\n"}), "would gain a final line break")
 }

@@ -7,11 +7,12 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/cli/bench"
+	"pontoon/internal/cli/core"
 )
 
 func benchCommand() *cobra.Command {
 	var o bench.Options
-	c := clusterCommand(&cobra.Command{
+	c := core.ClusterCommand(&cobra.Command{
 		Use:   "bench",
 		Short: "measure the performance of a running cluster",
 		Long: `Measure the throughput and latency of a running cluster.
@@ -25,13 +26,13 @@ prints the result so far. The exit code is 0 if any measured request succeeded.`
 		Example: `  pontoon bench --endpoints 127.0.0.1:12380,127.0.0.1:22380,127.0.0.1:32380 --op put --clients 128
   pontoon bench --op mixed --rate 2000 --json`,
 		PreRunE: func(*cobra.Command, []string) error { return o.Check() },
-	}, 0, 0, func(c *call) error {
-		res, err := bench.Run(c.Context(), o, *c.options)
+	}, 0, 0, func(c *core.Call) error {
+		res, err := bench.Run(c.Context(), o, *c.Options)
 		if res == nil {
 			return err
 		}
 		// A run in which no request succeeded has both a result and an error.
-		if printErr := c.print(res, res.String()); printErr != nil {
+		if printErr := c.Output(res, res.String()); printErr != nil {
 			return printErr
 		}
 		return err

@@ -3,8 +3,9 @@
 //
 //	code := cli.Main(ctx, "0.3.0", []string{"get", "my-key"}, os.Stdout, os.Stderr)
 //
-// Each command has a function that returns its cobra.Command, with an example. Errors that cobra finds before it calls
-// RunE, and errors of RunE that are not an *exitError, are usage errors.
+// Each command has a function that returns its cobra.Command, with an example, and is listed in [Root]. Package core
+// has what all commands share, and package display formats keys, names and times. The larger subjects have their own
+// packages: statuscmd (status), job (lock, register, and running a program) and undocmd (history, undo and restore).
 //
 // Exit codes: 0 success, 1 failure, 2 invalid usage, 3 the cluster is impaired (only status), 4 not found or a
 // condition does not hold.
@@ -18,7 +19,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -30,6 +30,10 @@ import (
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/cli/core"
+	"pontoon/internal/cli/job"
+	"pontoon/internal/cli/statuscmd"
+	"pontoon/internal/cli/undocmd"
 )
 
 // Command returns args (without the program's name) with the command first, or nil if they are for the server. Only
@@ -50,7 +54,7 @@ func Command(args []string) []string {
 	before.SetInterspersed(false)
 	before.Usage = func() {}
 	connectionFlagSet().VisitAll(func(f *pflag.Flag) { before.String(f.Name, "", "") }) // the command checks the values
-	acceptCacert(before)
+	core.AcceptCacert(before)
 	before.Bool("json", false, "")
 	if before.Parse(config.DoubleDash(before, args)) != nil || before.NArg() == 0 {
 		return nil // the server reports what is wrong
@@ -72,7 +76,7 @@ func commandFirst(args []string, i int) []string {
 // Order returns a hint for args that the server rejects, if moving a command to the front would help; otherwise "".
 func Order(args []string) string {
 	for i, arg := range args {
-		for _, c := range commands("", io.Discard).Commands() {
+		for _, c := range Root("", io.Discard).Commands() {
 			if c.Name() == arg && args[0] != "etcd" {
 				return "; put the command first: pontoon " + strings.Join(commandFirst(args, i), " ")
 			}
@@ -80,14 +84,6 @@ func Order(args []string) string {
 	}
 	return ""
 }
-
-// exitError ends a command with an exit code.
-type exitError struct {
-	code int
-	text string // empty if nothing is left to report
-}
-
-func (e *exitError) Error() string { return e.text }
 
 // Main runs a command in the form that Command returns, and returns the exit code.
 func Main(ctx context.Context, version string, command []string, stdout, stderr io.Writer) int {
@@ -98,29 +94,9 @@ func Main(ctx context.Context, version string, command []string, stdout, stderr 
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
 
-	root := commands(version, stdout)
+	root := Root(version, stdout)
 	root.SetArgs(doubleDashes(root, command))
-	root.SetErr(stderr)
-	c, err := root.ExecuteContextC(ctx)
-	if err == nil {
-		return 0
-	}
-
-	e := &exitError{2, fmt.Sprintf("%v (try %s --help)", err, c.CommandPath())}
-	errors.As(err, &e)
-	if e.text != "" {
-		fmt.Fprintln(stderr, "pontoon:", messageLine(e.text))
-	}
-	return e.code
-}
-
-// tokenSecret matches a token. Its first group is the part that is not secret.
-var tokenSecret = regexp.MustCompile(`(ptn_\S+?_)[0-9a-f]{32,}`)
-
-// messageLine returns an error or a warning as one line. It hides tokens, which may have been passed in the wrong
-// place.
-func messageLine(text string) string {
-	return tokenSecret.ReplaceAllString(strings.ReplaceAll(text, "\n", "; "), "${1}...")
+	return core.Execute(ctx, root, stderr)
 }
 
 // doubleDashes returns args with two dashes before each long flag. Like the server, commands accept one dash too.
@@ -142,13 +118,13 @@ func flagError(c *cobra.Command, err error) error {
 		return text
 	}
 	if c.Name() == "get" && unknown.GetSpecifiedName() == "prefix" {
-		return &exitError{2, "get prints a single key; for all keys with a prefix, use pontoon ls --values PREFIX"}
+		return core.Exit(2, "get prints a single key; for all keys with a prefix, use pontoon ls --values PREFIX")
 	}
 	if c.Name() == "undo" && unknown.GetSpecifiedName() == "deleted" { // the closest flag, --delete, deletes keys
-		return &exitError{2, "unknown flag --deleted; to revert only the deletes of a --change, use --only-deletes"}
+		return core.Exit(2, "unknown flag --deleted; to revert only the deletes of a --change, use --only-deletes")
 	}
 	if unknown.GetSpecifiedName() == "port" && c.Flags().Lookup("endpoints") != nil { // the server has this flag
-		return &exitError{2, "unknown flag --port; to choose a member, use --endpoints HOST:PORT"}
+		return core.Exit(2, "unknown flag --port; to choose a member, use --endpoints HOST:PORT")
 	}
 	if strings.HasSuffix(text.Error(), "?") {
 		return fmt.Errorf("%w If it is an argument, put -- before it", text)
@@ -156,21 +132,10 @@ func flagError(c *cobra.Command, err error) error {
 	return fmt.Errorf("%w; if it is an argument, put -- before it", text)
 }
 
-// runE returns a function for cobra.Command.RunE: errors of run mean that the command failed, not that it was used
-// incorrectly.
-func runE(run func(c *cobra.Command) error) func(*cobra.Command, []string) error {
-	return func(c *cobra.Command, _ []string) error {
-		if err := run(c); err != nil {
-			return &exitError{1, err.Error()}
-		}
-		return nil
-	}
-}
-
 func init() { cobra.EnableCommandSorting = false } // help lists the most common commands first
 
-// commands returns the root command with all others.
-func commands(version string, stdout io.Writer) *cobra.Command {
+// Root returns the root command with all others.
+func Root(version string, stdout io.Writer) *cobra.Command {
 	root := &cobra.Command{
 		Use:                "pontoon",
 		SilenceErrors:      true,
@@ -179,7 +144,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 		DisableFlagParsing: true,
 	}
 	root.SetOut(stdout)
-	root.RunE = func(_ *cobra.Command, args []string) error { return unknownCommand(root, args[0]) }
+	root.RunE = func(_ *cobra.Command, args []string) error { return core.UnknownCommand(root, args[0]) }
 
 	setHelp(root)
 	root.SetFlagErrorFunc(flagError)
@@ -187,9 +152,10 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	addGroup(root, "Server", demoCommand(), etcdCommand())
 	addGroup(root, "Key", getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand())
 	addGroup(root, "Configuration", exportCommand(), diffCommand(), applyCommand())
-	addGroup(root, "Coordination", lockCommand(), registerCommand())
-	addGroup(root, "Undo and backup", historyCommand(), undoCommand(), backupCommand(), restoreCommand(), verifyCommand())
-	addGroup(root, "Cluster", statusCommand(), membersCommand(), leaderCommand(), recoverCommand())
+	addGroup(root, "Coordination", job.LockCommand(), job.RegisterCommand())
+	addGroup(root, "Undo and backup", undocmd.HistoryCommand(), undocmd.UndoCommand(),
+		backupCommand(), undocmd.RestoreCommand(), verifyCommand())
+	addGroup(root, "Cluster", statuscmd.Command(), membersCommand(), leaderCommand(), recoverCommand())
 	addGroup(root, "Security", secretCommand(), caCommand(), tokenCommand())
 	addGroup(root, "Other", benchCommand(), completionCommand(), versionCommand(version))
 	root.AddCommand(connectionTopic())
@@ -228,7 +194,7 @@ flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user.
 
 ` + config.EtcdHelp(),
 		Example: "  pontoon etcd --listen-client-urls http://127.0.0.1:2379 --data-dir data",
-		RunE: runE(func(c *cobra.Command) error { // installers parse the first line
+		RunE: core.RunE(func(c *cobra.Command) error { // installers parse the first line
 			_, err := fmt.Fprintf(c.OutOrStdout(), "etcd Version: %s\nPontoon Version: %s\nGo Version: %s\n",
 				etcdversion.Version, build.Version, runtime.Version())
 			return err
@@ -244,7 +210,7 @@ func versionCommand(version string) *cobra.Command {
 		Short:   "print the version",
 		Example: "  pontoon version",
 		Args:    cobra.NoArgs,
-		RunE: runE(func(c *cobra.Command) error {
+		RunE: core.RunE(func(c *cobra.Command) error {
 			_, err := fmt.Fprintln(c.OutOrStdout(), "pontoon", version, runtime.Version())
 			return err
 		}),
@@ -254,16 +220,13 @@ func versionCommand(version string) *cobra.Command {
 // oneArg checks that there is exactly one argument, and that it is in c.ValidArgs if that is set.
 func oneArg(c *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usage(c)
+		return core.Usage(c)
 	}
 	if c.ValidArgs != nil && !slices.Contains(c.ValidArgs, args[0]) {
-		return usage(c)
+		return core.Usage(c)
 	}
 	return nil
 }
-
-// usage returns an error with the syntax of c.
-func usage(c *cobra.Command) error { return fmt.Errorf("usage: %s", c.UseLine()) }
 
 func completionCommand() *cobra.Command {
 	return &cobra.Command{
@@ -274,38 +237,17 @@ func completionCommand() *cobra.Command {
 		ValidArgs:             []string{"bash", "zsh", "fish"},
 		Args:                  oneArg,
 		DisableFlagsInUseLine: true,
-		RunE: runE(func(c *cobra.Command) error {
+		RunE: core.RunE(func(c *cobra.Command) error {
+			const withDescriptions = true
 			root := c.Root()
 			out := c.OutOrStdout()
 			switch c.Flags().Arg(0) {
 			case "bash":
-				return root.GenBashCompletionV2(out, true)
+				return root.GenBashCompletionV2(out, withDescriptions)
 			case "zsh":
 				return root.GenZshCompletion(out)
 			}
-			return root.GenFishCompletion(out, true)
+			return root.GenFishCompletion(out, withDescriptions)
 		}),
 	}
-}
-
-// unknownCommand returns the error for a name that is not a command of parent, with the closest one.
-func unknownCommand(parent *cobra.Command, name string) error {
-	parent.SuggestionsMinimumDistance = 2
-	closest := parent.SuggestionsFor(name)
-	for _, c := range parent.Commands() {
-		if slices.Contains(c.SuggestFor, name) {
-			closest = []string{c.Name()}
-		}
-	}
-	if slices.Contains([]string{"run", "serve", "server", "start"}, name) {
-		closest = nil // a member is started without a command
-	}
-	if len(closest) > 0 {
-		return fmt.Errorf("unknown command %q; did you mean %s %s?",
-			name, parent.CommandPath(), strings.Join(closest, " or "))
-	}
-	if parent == parent.Root() {
-		return fmt.Errorf("unknown command %q; without a command, pontoon runs a member", name)
-	}
-	return fmt.Errorf("unknown command %q", name)
 }

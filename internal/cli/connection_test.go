@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -11,87 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/spf13/cobra"
-
-	"pontoon/client"
 	"pontoon/internal/testing/fakemember"
 )
-
-func TestOnlyListener(t *testing.T) {
-	server := httptest.NewServer(nil)
-	defer server.Close()
-	open := server.Listener.Addr().String()
-	const closed = "127.0.0.1:0"
-	for _, x := range []struct {
-		addr   string
-		others []string
-		want   bool
-	}{
-		{open, []string{closed, closed}, true},
-		{open, []string{closed, open}, false},
-		{closed, []string{closed}, false},
-	} {
-		if got := onlyListener(x.addr, x.others); got != x.want {
-			t.Errorf("%s and %s: %v", x.addr, x.others, got)
-		}
-	}
-}
-
-// explain recognizes the standard library's error messages.
-func TestConnectionErrorsGetHints(t *testing.T) {
-	untrusted := httptest.NewTLSServer(nil)
-	defer untrusted.Close()
-	for url, want := range map[string]string{"http://127.0.0.1:0": "--endpoints", untrusted.URL: access} {
-		_, err := http.Get(url)
-		if err == nil {
-			t.Fatalf("the request to %s succeeded", url)
-		}
-		if got := explain(&client.Error{Detail: err.Error()}, nil); !strings.Contains(got.Error(), want) {
-			t.Errorf("%q lacks the hint %q", got, want)
-		}
-	}
-}
-
-func TestCommandGivesUpOnlyWithoutACluster(t *testing.T) {
-	for _, x := range []struct {
-		line               string
-		connected, givesUp bool
-	}{
-		{line: "get", givesUp: true},
-		{line: "get", connected: true},
-		{line: "get --endpoints 127.0.0.1:9121"},
-		{line: "get --timeout 10s"},
-		{line: "register"},
-		{line: "watch"},
-	} {
-		c := &call{Command: &cobra.Command{Use: x.line}}
-		c.options = connectionOptions(c.Command)
-		c.SetErr(io.Discard)
-		c.connected.Store(x.connected)
-		if err := c.ParseFlags(strings.Fields(x.line)); err != nil {
-			t.Fatal(err)
-		}
-		gaveUp := false
-		c.giveUp = func(error) { gaveUp = true }
-		c.handleRetry(&client.Error{})
-		if gaveUp != x.givesUp {
-			t.Errorf("%+v: gave up: %v", x, gaveUp)
-		}
-	}
-}
-
-// A command that never gives up shows the hint in its warning. Other commands show it in their final error.
-func TestRetryWarningHasHint(t *testing.T) {
-	for name, want := range map[string]bool{"register": true, "watch": true, "get": false} {
-		var stderr strings.Builder
-		c := &call{Command: &cobra.Command{Use: name}, options: &client.Options{Endpoints: []string{"a:1"}}}
-		c.SetErr(&stderr)
-		c.handleRetry(&client.Error{Detail: "certificate signed by unknown authority"})
-		if strings.Contains(stderr.String(), access) != want {
-			t.Errorf("%s warns: %q", name, stderr.String())
-		}
-	}
-}
 
 // The error for a backup or a CA file in UTF-16 names the cause. A CA file with a byte order mark is converted.
 func TestWindowsEncodings(t *testing.T) {

@@ -7,12 +7,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pontoon/internal/cli/core"
 	"pontoon/internal/cli/demo"
+	"pontoon/internal/cli/job"
 )
 
 func demoCommand() *cobra.Command {
 	var dir string
-	o := demo.Options{KillWithParent: killWithParent}
+	o := demo.Options{KillWithParent: job.KillWithParent}
 	c := &cobra.Command{
 		Use:   "demo",
 		Short: "try Pontoon: run three members on this machine, and stop them in the web console",
@@ -30,7 +32,7 @@ the other members elect a new one, and no write is lost.`,
 	c.Flags().BoolVar(&o.NoBrowser, "no-browser", false, "do not open the web console in a browser")
 	c.Flags().StringVar(&dir, "supervise", "", "used by the command itself")
 	_ = c.Flags().MarkHidden("supervise") // it fails only if there is no such flag
-	c.RunE = runE(func(c *cobra.Command) error {
+	c.RunE = core.RunE(func(c *cobra.Command) error {
 		if dir != "" {
 			return demo.Supervise(c.Context(), o, dir, c.OutOrStdout())
 		}

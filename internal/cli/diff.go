@@ -11,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
+	"pontoon/internal/cli/core"
+	"pontoon/internal/cli/display"
 	"pontoon/internal/cli/keyfiles"
 	"pontoon/internal/data/undo"
 )
@@ -30,7 +32,7 @@ differs. The exit code is 0 if nothing differs, and 4 otherwise. The command nee
 	f := addMatchFlags(command)
 	f.options.DryRun = true
 	command.Flags().BoolVar(&f.options.KeysOnly, "names-only", false, "print no values, for logs that others can read")
-	return clusterCommand(command, 1, 1, func(c *call) error { return c.withMatch(f, (*match).diff) })
+	return core.ClusterCommand(command, 1, 1, func(c *core.Call) error { return withMatch(c, f, (*match).diff) })
 }
 
 func (m *match) diff() error {
@@ -51,20 +53,20 @@ func (m *match) diff() error {
 		refusal := undo.LeasedKeyError(plan.Changes[i].Key())
 		fmt.Fprintf(&b, "Warning: pontoon apply %s; %s\n", refusal.Detail, refusal.Hint)
 	}
-	if remark := m.lineBreaks.Remark(); remark != "" && m.json {
-		m.PrintErrln(remark)
+	if remark := m.lineBreaks.Remark(); remark != "" && m.call.JSON {
+		m.call.PrintErrln(remark)
 	} else if remark != "" {
 		fmt.Fprintln(&b, remark) // it belongs to the review
 	}
 	summary := "No keys differ."
 	if len(plan.Changes) > 0 {
-		summary = countKeys(len(plan.Changes)) + " would change."
+		summary = display.CountKeys(len(plan.Changes)) + " would change."
 	}
 	fmt.Fprintf(&b, "%s To apply only what you see here, use --if-revision %s\n", summary, plan.Guard)
-	if err := m.print(plan, b.String()); err != nil || len(plan.Changes) == 0 {
+	if err := m.call.Output(plan, b.String()); err != nil || len(plan.Changes) == 0 {
 		return err
 	}
-	return &exitError{code: 4}
+	return core.Exit(4, "")
 }
 
 // writeDiff writes the unified diff of one key.
@@ -81,7 +83,7 @@ func writeDiff(b *strings.Builder, change api.KeyChange) {
 	for line := range strings.Lines(hunks) {
 		lines = append(lines, strings.TrimSuffix(line, "\n"))
 	}
-	for _, line := range showDiffLines(lines) {
+	for _, line := range display.DiffLines(lines) {
 		b.WriteString(line + "\n")
 	}
 }
@@ -92,9 +94,9 @@ func diffSide(e *api.Entry) (name string, text []byte) {
 	case e == nil:
 		return "/dev/null", nil
 	case keyfiles.IsText(e.Value):
-		return printableKey(e.Key), e.Value
+		return display.Key(e.Key), e.Value
 	}
 	// The mark in the header tells the summary from a text that imitates it.
 	summary := fmt.Appendf(nil, "binary value of %d bytes, SHA-256 %x\n", len(e.Value), sha256.Sum256(e.Value))
-	return printableKey(e.Key) + "\t(binary)", summary
+	return display.Key(e.Key) + "\t(binary)", summary
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pontoon/internal/cli/core"
 	"pontoon/internal/cli/dryrun"
 )
 
@@ -30,13 +31,13 @@ The exit code is 0 only if the swap can go ahead.`,
 		},
 		DisableFlagsInUseLine: true,
 	}
-	x := newCall(c)
-	c.RunE = runE(func(*cobra.Command) error { return dryRunSwap(x) })
+	x := core.NewCall(c)
+	c.RunE = core.RunE(func(*cobra.Command) error { return dryRunSwap(x) })
 	return c
 }
 
 // dryRunSwap prints the report of a dry run, and returns an error unless the swap can go ahead.
-func dryRunSwap(x *call) error {
+func dryRunSwap(x *core.Call) error {
 	ctx := x.Context()
 	args := x.Flags().Args()
 	done := make(chan *dryrun.Report, 1)
@@ -46,7 +47,7 @@ func dryRunSwap(x *call) error {
 	case <-ctx.Done(): // reading cannot be interrupted, but it leaves nothing to clean up
 		return errors.New("the dry run was interrupted")
 	case report := <-done:
-		if err := x.print(report, report.String()); err != nil {
+		if err := x.Output(report, report.String()); err != nil {
 			return err
 		}
 		if report.Verdict != dryrun.GoAhead {

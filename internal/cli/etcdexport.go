@@ -17,6 +17,7 @@ import (
 	"pontoon/internal/base/durable"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/shell"
+	"pontoon/internal/cli/core"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
@@ -46,7 +47,7 @@ See docs/reference/back-to-etcd.md for the full procedure.`,
 		}
 		return oneArg(c, args)
 	}
-	c.RunE = runE(func(c *cobra.Command) error {
+	c.RunE = core.RunE(func(c *cobra.Command) error {
 		if f.dryRun {
 			return f.explain(printLogEnd(c, f.dir, f.id))
 		}
@@ -81,9 +82,10 @@ func exportForEtcd(c *cobra.Command, dir string, id uint64, name string) error {
 		return fmt.Errorf("could not write %s: %w", name, err)
 	}
 
+	mustRelist := m.LostData || file.LacksLastChanges()
 	_, err = fmt.Fprintf(c.OutOrStdout(), "%s\nWrote %s at revision %d to %s. The data directory was not changed.\n%s",
 		describeLog(c, m), english.Plural(m.State.Len(), "key", ""), m.State.Revision(), name,
-		etcdRestoreAdvice(name, m.LostData || file.LacksLastChanges()))
+		etcdRestoreAdvice(name, mustRelist))
 	for _, warning := range etcdAuthWarnings(m.State, authRequired) {
 		c.PrintErrln("warning:", warning)
 	}

@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pontoon/internal/cli/core"
+	"pontoon/internal/cli/display"
 	"pontoon/internal/cli/keyfiles"
 )
 
@@ -27,7 +29,7 @@ The command needs only the right to read P.`,
 	prefixes := command.Flags().StringArray("prefix", nil,
 		"export the keys that start with `P`, which must end in a slash")
 	read := addReadFlags(command)
-	return clusterCommand(command, 0, 1, func(c *call) error {
+	return core.ClusterCommand(command, 0, 1, func(c *core.Call) error {
 		prefix, err := onlyFolder(*prefixes)
 		if err != nil {
 			return err
@@ -38,21 +40,21 @@ The command needs only the right to read P.`,
 		r, w := io.Pipe()
 		defer r.Close()
 		go func() { w.CloseWithError(c.Do(c.Context(), http.MethodGet, "/v1/kv?"+q.Encode(), nil, w)) }()
-		err = c.export(keyfiles.FromExport(r), prefix)
+		err = export(c, keyfiles.FromExport(r), prefix)
 		if errors.Is(err, keyfiles.ErrNoKeys) {
-			return &exitError{4, err.Error() + "; pontoon ls lists the existing keys"}
+			return core.Exit(4, err.Error()+"; pontoon ls lists the existing keys")
 		}
 		return err
 	})
 }
 
-func (c *call) export(keys keyfiles.Source, prefix string) error {
-	if len(c.args) == 0 || c.args[0] == "-" {
+func export(c *core.Call, keys keyfiles.Source, prefix string) error {
+	if len(c.Arguments) == 0 || c.Arguments[0] == "-" {
 		return keys.WriteExport(c.OutOrStdout(), prefix)
 	}
-	end, err := keys.WriteDirectory(c.Context(), c.args[0], prefix)
+	end, err := keys.WriteDirectory(c.Context(), c.Arguments[0], prefix)
 	if err != nil {
 		return err
 	}
-	return c.report(end, fmt.Sprintf("Exported %s at revision %d.\n", countKeys(end.Items), end.Revision))
+	return c.Report(end, fmt.Sprintf("Exported %s at revision %d.\n", display.CountKeys(end.Items), end.Revision))
 }

@@ -12,6 +12,7 @@ import (
 	"pontoon/client"
 	"pontoon/examples"
 	"pontoon/internal/base/config"
+	"pontoon/internal/cli/core"
 )
 
 // addGroup adds commands that the main help lists together. tools/distfiles recognizes the heading by its last word.
@@ -58,7 +59,7 @@ func listCommands(root *cobra.Command) string {
 // connectionFlagSet returns only the connection flags.
 func connectionFlagSet() *pflag.FlagSet {
 	c := &cobra.Command{}
-	connectionOptions(c)
+	core.AddConnectionFlags(c)
 	return c.Flags()
 }
 
@@ -89,7 +90,7 @@ With curl, python, javascript or go, print a complete client program, which read
 watches keys. It contains the addresses in --endpoints, and its first lines explain how to use it.`,
 		Example: "  pontoon help recover\n  pontoon help python > pontoon.py",
 	}
-	o := connectionOptions(c)
+	o := core.AddConnectionFlags(c)
 	c.RunE = func(help *cobra.Command, args []string) error {
 		if slices.Equal(args, []string{"flags"}) {
 			_, err := io.WriteString(help.OutOrStdout(), config.FlagsHelp())
@@ -98,13 +99,13 @@ watches keys. It contains the addresses in --endpoints, and its first lines expl
 		c, _, err := root.Find(args)
 		if err == nil && c == root && len(args) > 0 {
 			if p := programFor(args[0]); p != nil && len(args) == 1 {
-				if err := fromEnvironment(help, connectionFlags...); err != nil {
+				if err := core.FromEnvironment(help, core.ConnectionFlags...); err != nil {
 					return err
 				}
 				_, err := io.WriteString(help.OutOrStdout(), p.WithEndpoints(endpointURLs(o)))
 				return err
 			}
-			err = unknownCommand(root, args[0])
+			err = core.UnknownCommand(root, args[0])
 		}
 		if err != nil {
 			return err

@@ -10,11 +10,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"pontoon/internal/testing/clitest"
 )
 
 // withLogins returns a user whose member accepts only the latest login, and a function that makes this login expire.
-func (u user) withLogins() (user, func()) {
-	member, err := url.Parse(u.endpoint)
+func withLogins(u clitest.User) (clitest.User, func()) {
+	member, err := url.Parse(u.Endpoint)
 	if err != nil {
 		u.Fatal(err)
 	}
@@ -32,15 +34,15 @@ func (u user) withLogins() (user, func()) {
 		}
 	}))
 	u.Cleanup(server.Close)
-	return user{u.T, server.URL}, func() { valid.Add(1) }
+	return userAt(u.T, server.URL), func() { valid.Add(1) }
 }
 
 func TestLoginExpiresAtPrompt(t *testing.T) {
 	t.Parallel()
 	direct := newUser(t)
-	file := oneWord(filepath.Join(t.TempDir(), "backup"))
-	direct.succeed("put p/a 1", "backup "+file)
-	u, expire := direct.withLogins()
+	file := clitest.OneWord(filepath.Join(t.TempDir(), "backup"))
+	direct.Succeed("put p/a 1", "backup "+file)
+	u, expire := withLogins(direct)
 	for _, command := range []string{
 		"apply" + directory(t, map[string]string{"a": "2"}),
 		"undo --change 3",
@@ -50,7 +52,7 @@ func TestLoginExpiresAtPrompt(t *testing.T) {
 		"restore " + file,
 		"history --erase",
 	} {
-		u.runWith(answer{expire, "y"}, command+" --user me:secret", "<nil>$")
+		u.RunWith(clitest.Answer(expire, "y"), command+" --user me:secret", "<nil>$")
 	}
-	u.runWith(strings.NewReader(""), "get p/a --user me:secret", "^1 <nil>")
+	u.RunWith(strings.NewReader(""), "get p/a --user me:secret", "^1 <nil>")
 }

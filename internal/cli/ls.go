@@ -4,16 +4,15 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/cli/core"
+	"pontoon/internal/cli/display"
 )
 
 func lsCommand() *cobra.Command {
@@ -30,8 +29,8 @@ func lsCommand() *cobra.Command {
 	c.Flags().BoolVar(&folders, "folders", false, "list one level: print each folder, such as app/, instead of its keys")
 	c.MarkFlagsMutuallyExclusive("long", "values")
 	read := addReadFlags(c)
-	return clusterCommand(c, 0, 1, func(c *call) error {
-		state, err := read.options(c, c.arg(0))
+	return core.ClusterCommand(c, 0, 1, func(c *core.Call) error {
+		state, err := read.options(c, c.Arg(0))
 		if err != nil {
 			return err
 		}
@@ -39,26 +38,28 @@ func lsCommand() *cobra.Command {
 		if folders {
 			o.Delimiter = "/"
 		}
-		list, err := c.List(c.Context(), client.Range{Prefix: c.arg(0)}, &o)
+		list, err := c.List(c.Context(), client.Range{Prefix: c.Arg(0)}, &o)
 		switch {
 		case err != nil:
 			return err
-		case c.json:
-			return c.print(list, "")
+		case c.JSON:
+			return c.Output(list, "")
 		case long:
-			return c.printTable(list, keyTable(list))
+			return c.OutputTable(list, keyTable(list))
+		case values:
+			return writeList(c.OutOrStdout(), list, keysAndValues)
 		}
-		return writeList(c.OutOrStdout(), list, values)
+		return writeList(c.OutOrStdout(), list, keysOnly)
 	})
 }
 
 // folderNames returns the folders of a list as they are printed. They come before the keys.
 func folderNames(list api.List) (names []string) {
 	for _, prefix := range list.Prefixes {
-		names = append(names, oneLine(prefix))
+		names = append(names, display.OneLine(prefix))
 	}
 	for _, prefix := range list.PrefixesB64 {
-		names = append(names, oneLine(string(prefix)))
+		names = append(names, display.OneLine(string(prefix)))
 	}
 	return names
 }
@@ -71,7 +72,7 @@ func keyTable(list api.List) string {
 		fmt.Fprintf(&b, row, "-", "-", "-", folder)
 	}
 	for _, e := range list.Items {
-		fmt.Fprintf(&b, row, e.ModRevision, len(e.Value), remainingTTL(e), oneLine(e.Key))
+		fmt.Fprintf(&b, row, e.ModRevision, len(e.Value), remainingTTL(e), display.OneLine(e.Key))
 	}
 	return b.String()
 }
@@ -79,68 +80,35 @@ func keyTable(list api.List) string {
 // formatValues returns the output of ls --values.
 func formatValues(list api.List) string {
 	var b strings.Builder
-	_ = writeList(&b, list, true) // a Builder does not fail
+	_ = writeList(&b, list, keysAndValues) // a Builder does not fail
 	return b.String()
 }
 
+// listColumns says what the line of a key contains.
+type listColumns int
+
+const (
+	keysOnly listColumns = iota
+	keysAndValues
+)
+
 // writeList writes one line for each folder and each key.
-func writeList(w io.Writer, list api.List, withValues bool) error {
+func writeList(w io.Writer, list api.List, columns listColumns) error {
 	out := bufio.NewWriterSize(w, 64<<10) // it keeps the first error for Flush
 	for _, folder := range folderNames(list) {
 		fmt.Fprintln(out, folder)
 	}
 	var line []byte
 	for _, e := range list.Items {
-		line = appendOneLine(line[:0], e.Key)
-		if withValues {
-			line = appendOneLine(append(line, '\t'), e.Value)
+		line = display.AppendOneLine(line[:0], e.Key)
+		if columns == keysAndValues {
+			line = display.AppendOneLine(append(line, '\t'), e.Value)
 		}
 		line = append(line, '\n')
 		_, _ = out.Write(line)
 	}
 	return out.Flush()
 }
-
-// oneLine returns s, quoted if it contains control characters (such as line breaks) or is not valid UTF-8.
-func oneLine(s string) string { return string(appendOneLine(nil, s)) }
-
-// appendOneLine appends the result of oneLine to dst.
-func appendOneLine[T string | []byte](dst []byte, text T) []byte {
-	plain := 0 // these bytes need no decoding
-	for plain < len(text) && isPrintableASCII(text[plain]) {
-		plain++
-	}
-	rest := string(text[plain:])
-	if !utf8.ValidString(rest) || strings.ContainsFunc(rest, unicode.IsControl) {
-		return appendQuoted(dst, text)
-	}
-	return append(dst, text...)
-}
-
-// appendQuoted returns the same as strconv.AppendQuote. That function is slow, so it gets only the parts that it may
-// have to escape.
-func appendQuoted[T string | []byte](dst []byte, text T) []byte {
-	isLiteral := func(c byte) bool { return isPrintableASCII(c) && c != '"' && c != '\\' }
-	var quoted []byte
-	dst = append(dst, '"')
-	for len(text) > 0 {
-		start := 0
-		for start < len(text) && isLiteral(text[start]) {
-			start++
-		}
-		end := start
-		for end < len(text) && !isLiteral(text[end]) {
-			end++
-		}
-		quoted = strconv.AppendQuote(quoted[:0], string(text[start:end]))
-		dst = append(dst, text[:start]...)
-		dst = append(dst, quoted[1:len(quoted)-1]...)
-		text = text[end:]
-	}
-	return append(dst, '"')
-}
-
-func isPrintableASCII(c byte) bool { return c >= ' ' && c <= '~' }
 
 func remainingTTL(e api.Entry) string {
 	if e.Expires.IsZero() {

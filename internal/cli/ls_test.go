@@ -3,7 +3,6 @@ package cli
 import (
 	"errors"
 	"io"
-	"strconv"
 	"testing"
 
 	"pontoon/api"
@@ -31,18 +30,7 @@ func TestListQuotesWhatIsNotOneLine(t *testing.T) {
 func TestListReportsFailedOutput(t *testing.T) {
 	r, w := io.Pipe()
 	r.Close()
-	if err := writeList(w, api.List{Items: []api.Entry{{Key: "a"}}}, false); !errors.Is(err, io.ErrClosedPipe) {
+	if err := writeList(w, api.List{Items: []api.Entry{{Key: "a"}}}, keysOnly); !errors.Is(err, io.ErrClosedPipe) {
 		t.Errorf("got %v, want %v", err, io.ErrClosedPipe)
 	}
-}
-
-func FuzzAppendQuoted(f *testing.F) {
-	for _, text := range []string{"", "a", "\n", `a"b\c`, "é\xc3a\xa9\u009b\x7f~ \U0001f600", "a: 1\r\nb: 2\n"} {
-		f.Add(text)
-	}
-	f.Fuzz(func(t *testing.T, text string) {
-		if got, want := string(appendQuoted([]byte("x"), text)), "x"+strconv.Quote(text); got != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
-	})
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -11,33 +12,27 @@ import (
 	"pontoon/internal/testing/fakemember"
 )
 
-// namedSurvey returns a cluster in which member 3 is down, and member 4 has a generated name.
-func namedSurvey(names ...string) survey {
-	s := healthySurvey()
+// serveNames returns the URL of a cluster whose three voters have these names. The learner 4 has a generated name.
+func serveNames(t *testing.T, names ...string) string {
+	var list api.MemberList
 	for i, name := range append(names, "pontoon-4") {
-		s[i].Name = name
+		url := fmt.Sprintf("http://10.0.0.%d:1", i+1)
+		m := api.Member{ID: uint64(i + 1), Name: name, Role: api.RoleVoter, PeerURLs: []string{url}}
+		list.Members = append(list.Members, m)
 	}
-	s.stop(3)
-	return s
+	list.Members[3].Role = api.RoleLearner
+	member := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(list) // if it fails, the client reports it
+	}))
+	t.Cleanup(member.Close)
+	return member.URL
 }
 
-func TestCommandsShowNames(t *testing.T) {
-	s := namedSurvey("etcd-a", "etcd-b", "etcd-c")
-	s.change(func(status *api.Status) { status.Problems = []string{"slow"} }, 1)
-	s.change(func(status *api.Status) { status.Flags = map[string]string{"heartbeat": "100ms"} }, 2, 4)
-	s.change(func(status *api.Status) { status.Flags = map[string]string{"heartbeat": "1s"} }, 1)
-	endpoint := serveFixedSurvey(t, s, true)
-
-	for _, row := range []struct{ command, want string }{
-		{"status", `member etcd-b is the leader; member etcd-a has a problem`},
-		{"status", `\nID +NAME +ROLE +PEER URL .*\n1 +etcd-a +follower.*\n.*\n3 +etcd-c +voter.*\n4 +- +learner`},
-		{"status", `member etcd-a: --heartbeat-interval is 1s, but 100ms on member etcd-b`},
-		{"members", `^1 +etcd-a +voter.*\n.*\n.*\n4 +- +learner`},
-	} {
-		_, stdout, stderr := runCommand(t, row.command, "--endpoints", endpoint)
-		if !regexp.MustCompile(row.want).MatchString(stdout) {
-			t.Errorf("%s printed:\n%s%s\nwant a match for %s", row.command, stdout, stderr, row.want)
-		}
+func TestMembersShowsNames(t *testing.T) {
+	const want = `^1 +etcd-a +voter.*\n.*\n.*\n4 +- +learner`
+	_, stdout, stderr := runCommand(t, "members", "--endpoints", serveNames(t, "etcd-a", "etcd-b", "etcd-c"))
+	if !regexp.MustCompile(want).MatchString(stdout) {
+		t.Errorf("members printed:\n%s%s\nwant a match for %s", stdout, stderr, want)
 	}
 }
 
@@ -69,7 +64,7 @@ func TestCommandsAcceptNames(t *testing.T) {
 		{[]string{"a", "3", "c"}, "3", 2},               // also an ID
 		{[]string{"10.0.0.2", "b", "c"}, "10.0.0.2", 2}, // also another member's host
 	} {
-		endpoint := serveFixedSurvey(t, namedSurvey(row.names...), true)
+		endpoint := serveNames(t, row.names...)
 		code, _, stderr := runCommand(t, "leader", row.argument, "--endpoints", endpoint)
 		if code != row.wantCode {
 			t.Errorf("leader %s with the names %q: exit code %d, want %d\n%s", row.argument, row.names, code, row.wantCode, stderr)

@@ -10,6 +10,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/cli/core"
 )
 
 // readFlags are --at, --revision and --stale, which select the state of the store that a command reads.
@@ -20,7 +21,7 @@ type readFlags struct {
 
 func addReadFlags(c *cobra.Command) readFlags {
 	return readFlags{
-		moment: addMomentFlags(c, "at", "read from the history, as of"),
+		moment: core.AddMomentFlags(c, "at", "read from the history, as of"),
 		stale: c.Flags().Bool("stale", false,
 			"read from the first member that responds, even without a majority; the latest writes may be missing"),
 	}
@@ -36,7 +37,7 @@ func (f readFlags) query() url.Values {
 }
 
 // options returns the options for reading the keys under prefix. With --at, it asks a member for the revision.
-func (f readFlags) options(c *call, prefix string) (o client.ReadOptions, err error) {
+func (f readFlags) options(c *core.Call, prefix string) (o client.ReadOptions, err error) {
 	o.Stale = *f.stale
 	q := f.query()
 	switch {

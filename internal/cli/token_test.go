@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -34,17 +33,7 @@ func TestNamesLookDifferent(t *testing.T) {
 			"items":[{"by":"web "}]}`)
 	}))
 	defer server.Close()
-	u := user{t, server.URL}
-	u.run("token list", `^web +no rights\n'web ' +role 'admin '\n\$'w\\320\\265b' .*\n\$'web\\342\\200\\213' `)
-	u.run("history", ` 'web ' `)
-}
-
-func TestRestoreNamesSkippedTokens(t *testing.T) {
-	t.Parallel()
-	u := newUser(t)
-	file := oneWord(filepath.Join(t.TempDir(), "backup"))
-	u.succeed("put k v", "token create anonymous --write= --cluster --tokens", "token create web", "backup "+file)
-	u.succeed("token delete web")
-	u.run("restore --yes "+file, "not restored: anonymous: the name is in use\n"+
-		"tokens NOT restored: web\n.*makes their old secrets valid again; if none has leaked, add --tokens")
+	u := userAt(t, server.URL)
+	u.Run("token list", `^web +no rights\n'web ' +role 'admin '\n\$'w\\320\\265b' .*\n\$'web\\342\\200\\213' `)
+	u.Run("history", ` 'web ' `)
 }

@@ -117,11 +117,12 @@ func (s *server) control(w http.ResponseWriter, r *http.Request) {
 		"POST /demo/start": s.startStopped,
 	}[request]
 	given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
+	isLogin := request == "POST /demo/login"
 	switch {
 	case !known:
 		http.NotFound(w, r)
 		return
-	case !s.allows(given, request == "POST /demo/login"):
+	case !s.allows(given, isLogin):
 		http.Error(w, "open the address that pontoon demo printed", http.StatusForbidden)
 		return
 	}

@@ -1,5 +1,5 @@
 // Actions, the items of GET /v1/changes, and their descriptions. The wording follows pontoon history, in
-// internal/cli/history.go.
+// internal/cli/undocmd/history.go.
 
 import {keyText, plural, query, toKey} from './lib.js';
 import {longRead} from './longread.js';
