@@ -225,6 +225,11 @@ func AppendNumbers[T int | int64 | uint64](dst []byte, numbers ...T) []byte {
 // valid input.
 func ReadNumbers[T int | int64](b []byte, numbers []T) (rest []byte) {
 	for i := range numbers {
+		if len(b) > 0 && b[0] < 0x80 { // most numbers are small
+			numbers[i] = T(b[0])
+			b = b[1:]
+			continue
+		}
 		n, size := binary.Uvarint(b)
 		numbers[i] = T(n)
 		b = b[size:]

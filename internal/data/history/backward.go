@@ -2,7 +2,6 @@ package history
 
 import (
 	"iter"
-	"slices"
 	"sort"
 
 	"pontoon/internal/data/record"
@@ -15,10 +14,13 @@ type Revision struct {
 	Author string
 	Series string // the same for all revisions of one undo, restore or import; otherwise empty
 
-	events []event // of a recent revision
-	block  *block  // for an archived one
-	at     int     // the position of its first event in block
-	change KeyChange
+	events []event       // of a recent revision
+	block  *block        // for an archived one
+	packed []packedEvent // its events in the page of block in which it starts
+	rest   int           // the position in block at which it may continue, or 0 if it ends in that page
+
+	change  KeyChange
+	current packedEvent // the event of change, if that is not in packed
 }
 
 // Changes returns the changes, sorted by key. There is at least one. A KeyChange is valid only until the next one is
@@ -31,16 +33,29 @@ func (r *Revision) Changes(yield func(*KeyChange) bool) {
 			return
 		}
 	}
-	b := r.block
-	if b == nil {
-		return
-	}
-	for e := range b.fromPosition(r.at, r.Number) {
-		r.change = KeyChange{Key: b.bases[e.key].Key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev, at: e.at}
-		if e.revision > r.Number || !yield(&r.change) {
+	for i := range r.packed {
+		if !yield(r.unpack(&r.packed[i])) {
 			return
 		}
 	}
+	if r.rest == 0 {
+		return
+	}
+	for r.current = range r.block.fromPosition(r.rest, r.Number) {
+		if r.current.revision > r.Number || !yield(r.unpack(&r.current)) {
+			return
+		}
+	}
+}
+
+// unpack returns the change of an archived event.
+func (r *Revision) unpack(e *packedEvent) *KeyChange {
+	c := &r.change
+	c.Key = r.block.bases[e.key].Key()
+	c.Deleted = e.deleted
+	c.block = r.block
+	c.packed = e
+	return c
 }
 
 // KeyChange is the change of one key in a Revision.
@@ -48,15 +63,15 @@ type KeyChange struct {
 	Key     string // shares the memory of an entry, so clone it to keep it
 	Deleted bool
 
-	prev, next      record.Record // for a recent event
-	block           *block        // for an archived one
-	key, prevAt, at int           // packedEvent.key, packedEvent.prev and packedEvent.at
+	prev, next record.Record // for a recent event
+	block      *block        // for an archived one
+	packed     *packedEvent  // in block
 }
 
 // Before returns the record that the change replaced or deleted, or record.None.
 func (c *KeyChange) Before() record.Record {
 	if c.block != nil {
-		return c.block.recordAfter(c.key, c.prevAt)
+		return c.block.recordAfter(c.packed.key, c.packed.prev)
 	}
 	return c.prev
 }
@@ -64,7 +79,7 @@ func (c *KeyChange) Before() record.Record {
 // Created reports whether the key did not exist before the change. It is cheaper than Before.
 func (c *KeyChange) Created() bool {
 	if c.block != nil {
-		return c.block.version(c.key, c.prevAt).deleted
+		return c.block.version(c.packed.key, c.packed.prev).deleted
 	}
 	return c.prev == record.None
 }
@@ -73,7 +88,11 @@ func (c *KeyChange) Created() bool {
 // exist.
 func (c *KeyChange) Leased() bool {
 	if c.block != nil {
-		return !c.block.isPermanent(c.key, c.prevAt) && !c.block.isPermanent(c.key, c.at)
+		if c.block.isPermanent(c.packed) {
+			return false
+		}
+		before := c.block.version(c.packed.key, c.packed.prev)
+		return !c.block.isPermanent(&before)
 	}
 	return !isPermanent(c.prev) && !isPermanent(c.next)
 }
@@ -106,8 +125,10 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 		}
 		for i := min(h.archive.find(to), h.archive.len()-1); i >= 0; i-- {
 			b := h.archive.block(i)
-			for e := range b.firstEvents {
-				if e.revision <= to && !visit(Revision{Number: e.revision, block: b, at: e.at}, b.authors[e.author]) {
+			for events, rest := range b.backward {
+				first := &events[0]
+				next := Revision{Number: first.revision, block: b, packed: events, rest: rest}
+				if next.Number <= to && !visit(next, b.authors[first.author]) {
 					return
 				}
 			}
@@ -115,23 +136,38 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 	}
 }
 
-// firstEvents returns the first event of each revision in a block, in descending order.
-func (b *block) firstEvents(yield func(packedEvent) bool) {
-	later := packedEvent{revision: b.last}
-	var events []packedEvent // of one page, which can only be decoded from its start
+// backward returns the revisions of a block in descending order, as Revision.packed and Revision.rest. Callers read each
+// revision several times, and thus do not have to decode its events again, unless they are in a later page.
+func (b *block) backward(yield func(events []packedEvent, rest int) bool) {
+	perPage := min(b.events, pageSize/len(eventHeader{}))
+	events := b.decodePage(make([]packedEvent, 0, perPage), len(b.pages)) // a page can only be decoded from its start
+	earlier := make([]packedEvent, 0, perPage)
 	for page := len(b.pages); page >= 0; page-- {
-		events = events[:0]
-		for offset := 0; offset < len(b.page(page).events); {
-			var e packedEvent
-			e, offset = b.read(page*pageSize + offset)
-			events = append(events, e)
-		}
-		for _, e := range slices.Backward(events) {
-			if e.revision < later.revision && !yield(later) {
+		earlier = b.decodePage(earlier[:0], page-1)
+		rest := (page + 1) * pageSize
+		for end := len(events); end > 0; {
+			revision := events[end-1].revision
+			start := end - 1
+			for start > 0 && events[start-1].revision == revision {
+				start--
+			}
+			startsEarlier := len(earlier) > 0 && earlier[len(earlier)-1].revision == revision
+			if !startsEarlier && !yield(events[start:end], rest) {
 				return
 			}
-			later = e
+			end = start
+			rest = 0
 		}
+		events, earlier = earlier, events
 	}
-	yield(later)
+}
+
+// decodePage appends the events of a page to dst. Page -1 has none.
+func (b *block) decodePage(dst []packedEvent, page int) []packedEvent {
+	for offset := 0; page >= 0 && offset < len(b.page(page).events); {
+		var e packedEvent
+		e, offset = b.read(page*pageSize + offset)
+		dst = append(dst, e)
+	}
+	return dst
 }

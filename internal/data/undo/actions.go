@@ -47,13 +47,12 @@ func patternOf(r *revision) pattern {
 	if r.Series != "" {
 		return pattern{author: r.Author, series: r.Series, puts: true, deletes: true}
 	}
-	p := pattern{author: r.Author, folder: folderOf(prefixOf(r)), severalKeys: r.count > 1}
-	for c := range r.changes {
-		if c.Deleted {
-			p.deletes = true
-		} else {
-			p.puts = true
-		}
+	p := pattern{
+		author:      r.Author,
+		folder:      folderOf(prefixOf(r)),
+		puts:        r.deletes < r.count,
+		deletes:     r.deletes > 0,
+		severalKeys: r.count > 1,
 	}
 	if !p.puts {
 		_, subfolders, _ := strings.Cut(strings.TrimLeft(p.folder, "/"), "/")
@@ -96,7 +95,8 @@ type grouper struct {
 	marked   map[int64]bool // revisions that set row.marked; if there are any, no row is started before the first
 	emit     func(*row)     // called for each complete row, in no particular order
 
-	open []*row // the rows that an earlier revision can still join; at most one for each pattern
+	open    []*row   // the rows that an earlier revision can still join; at most one for each pattern
+	skipped keyBatch // reused by skipInOtherRows
 }
 
 func (g *grouper) run(to int64) error {
@@ -130,12 +130,11 @@ func (g *grouper) add(r *revision, p pattern, at time.Time) {
 	g.close(func(open *row) bool { return open.pattern == p && !open.accepts(r) })
 	hasRow := slices.ContainsFunc(g.open, func(open *row) bool { return open.pattern == p })
 	if !hasRow && g.rowsLeft > 0 {
-		g.start(p, r.first.Key)
+		g.start(p, r.first)
 	}
 
 	for _, open := range g.open {
 		if open.pattern != p {
-			open.skip(r)
 			continue
 		}
 		open.hasStart = r.count >= hugeRevision
@@ -144,6 +143,42 @@ func (g *grouper) add(r *revision, p pattern, at time.Time) {
 		isPermanent := func(c *history.KeyChange) bool { return !c.Leased() }
 		open.undoable = open.undoable || r.has(isPermanent)
 	}
+	g.skipInOtherRows(r, p)
+}
+
+// keyBatch is a part of the changes of a revision. Both lists are sorted.
+type keyBatch struct{ written, deleted []string }
+
+// maxBatchKeys limits a keyBatch, so that a huge revision needs no memory for each key.
+const maxBatchKeys = 4096
+
+// skipInOtherRows records a revision in the open rows that do not have its pattern. It reads the revision only once, and
+// each row only searches the batches.
+func (g *grouper) skipInOtherRows(r *revision, p pattern) {
+	if !slices.ContainsFunc(g.open, func(open *row) bool { return open.pattern != p }) {
+		return
+	}
+	batch := &g.skipped
+	flush := func() {
+		for _, open := range g.open {
+			if open.pattern != p {
+				open.skip(batch)
+			}
+		}
+		batch.written = batch.written[:0]
+		batch.deleted = batch.deleted[:0]
+	}
+	for c := range r.changes {
+		if c.Deleted {
+			batch.deleted = append(batch.deleted, c.Key)
+		} else {
+			batch.written = append(batch.written, c.Key)
+		}
+		if len(batch.written)+len(batch.deleted) == maxBatchKeys {
+			flush()
+		}
+	}
+	flush()
 }
 
 func (g *grouper) start(p pattern, key string) {
@@ -187,17 +222,27 @@ type row struct {
 
 const sameKey = math.MaxInt
 
-// skip records a revision that belongs to another row.
-func (w *row) skip(r *revision) {
-	for c := range r.changes {
-		switch {
-		case !c.Deleted && !w.pattern.puts: // the undo is limited to deletes
-		case c.Deleted:
-			w.note(w.deleted)
-			w.deleted = c.Key
-		default:
-			w.note(c.Key)
-		}
+// skip records changes that belong to another row.
+func (w *row) skip(batch *keyBatch) {
+	if w.pattern.puts { // otherwise, the undo is limited to deletes
+		w.noteNearest(batch.written)
+	}
+	if last := len(batch.deleted) - 1; last >= 0 {
+		w.note(w.deleted)
+		w.noteNearest(batch.deleted[:last])
+		w.deleted = batch.deleted[last]
+	}
+}
+
+// noteNearest has the effect of note for each of the sorted keys. The one that shares the longest prefix with the row's
+// key is next to the position where that key would be inserted.
+func (w *row) noteNearest(keys []string) {
+	i, _ := slices.BinarySearch(keys, w.key)
+	if i > 0 {
+		w.note(keys[i-1])
+	}
+	if i < len(keys) {
+		w.note(keys[i])
 	}
 }
 
@@ -221,7 +266,7 @@ func (w *row) accepts(r *revision) bool {
 	}
 
 	createsDeleted := func(c *history.KeyChange) bool { return c.Key == w.deleted && c.Created() }
-	if !r.has(createsDeleted) {
+	if w.deleted != "" && !r.has(createsDeleted) {
 		w.note(w.deleted)
 	}
 	w.deleted = ""

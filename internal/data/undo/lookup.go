@@ -19,11 +19,12 @@ import (
 func (l *Log) LatestChange(to int64) (latest int64, created bool, err error) {
 	err = l.backward(Range{Last: to}, func(r *revision) bool {
 		r.keep(l.selects)
-		if r.count > 0 {
+		for first := range r.changes {
 			latest = r.Number
-			created = r.first.Created()
+			created = first.Created()
+			return false
 		}
-		return latest == 0
+		return true
 	})
 	return latest, created, err
 }

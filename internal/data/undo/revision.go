@@ -5,12 +5,14 @@ import "pontoon/internal/data/history"
 // revision is a revision of which only some changes count. It can have millions, so it needs only a byte for each.
 type revision struct {
 	*history.Revision
-	count       int               // of the changes that are kept
-	first, last history.KeyChange // of those, if there are any
-	kept        []bool            // by position; changes beyond its length have not been examined yet
+	count       int    // of the changes that are kept
+	deletes     int    // how many of those are deletes
+	first, last string // the keys of those, if there are any
+	kept        []bool // by position; changes beyond its length have not been examined yet
 
-	stop func() error
-	err  error // from stop; once it is set, there are no more changes
+	stop    func() error
+	visited int   // changes of this revision and the ones before it, counted again in each pass
+	err     error // from stop; once it is set, there are no more changes
 }
 
 // stopEvery is the number of changes between two calls of revision.stop.
@@ -20,7 +22,6 @@ const stopEvery = 4096
 func (r *revision) load(next *history.Revision) {
 	r.Revision = next
 	r.kept = r.kept[:0]
-	r.err = r.stop()
 }
 
 // numbered returns the changes that are kept, with their positions.
@@ -30,9 +31,10 @@ func (r *revision) numbered(yield func(int, *history.KeyChange) bool) {
 		if i == len(r.kept) {
 			r.kept = append(r.kept, true)
 		}
-		if r.err == nil && (i+1)%stopEvery == 0 {
+		if r.err == nil && r.visited%stopEvery == 0 {
 			r.err = r.stop()
 		}
+		r.visited++
 		if r.err != nil || (r.kept[i] && !yield(i, c)) {
 			return
 		}
@@ -48,16 +50,20 @@ func (r *revision) changes(yield func(*history.KeyChange) bool) {
 // keep removes the changes for which f returns false.
 func (r *revision) keep(f func(*history.KeyChange) bool) {
 	r.count = 0
+	r.deletes = 0
 	for i, c := range r.numbered {
 		if !f(c) {
 			r.kept[i] = false
 			continue
 		}
 		if r.count == 0 {
-			r.first = *c
+			r.first = c.Key
 		}
-		r.last = *c
+		r.last = c.Key
 		r.count++
+		if c.Deleted {
+			r.deletes++
+		}
 	}
 }
 

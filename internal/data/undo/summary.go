@@ -32,7 +32,7 @@ type summary struct {
 func (s *summary) prepend(r *revision, at time.Time, isFirst bool) {
 	if s.keys == nil {
 		s.keys = keySet{}
-		s.scope = scope{prefix: r.first.Key, isKey: true}
+		s.scope = scope{prefix: r.first, isKey: true}
 		s.LastRevision = r.Number
 		s.LastTime = at
 		s.By = r.Author
@@ -86,7 +86,7 @@ const maxShownBytes = 256
 
 // including returns a scope that also contains the keys of a revision.
 func (s scope) including(r *revision) scope {
-	if s.isKey && r.count == 1 && r.first.Key == s.prefix && len(s.prefix) <= maxShownBytes {
+	if s.isKey && r.count == 1 && r.first == s.prefix && len(s.prefix) <= maxShownBytes {
 		return s
 	}
 	prefix := record.CommonPrefix(s.prefix, prefixOf(r))
@@ -104,4 +104,4 @@ func CommonFolder(a, b string) string { return folderOf(record.CommonPrefix(a, b
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
 // prefixOf returns the common prefix of the keys of a revision, which are sorted.
-func prefixOf(r *revision) string { return record.CommonPrefix(r.first.Key, r.last.Key) }
+func prefixOf(r *revision) string { return record.CommonPrefix(r.first, r.last) }
