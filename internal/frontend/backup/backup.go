@@ -69,7 +69,7 @@ type Schedule struct {
 	regularFails, extraFails atomic.Bool
 
 	// See space.go.
-	measured   []file                  // the backups that Usage has counted
+	measured   measurement
 	unfinished atomic.Pointer[os.File] // the backup that is being written to Disk, if any
 	noRoom     atomic.Bool             // the next backup does not fit on Disk
 	atLimit    atomic.Bool             // see space.Plan.BackupsAtLimit

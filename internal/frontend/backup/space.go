@@ -31,17 +31,11 @@ var errNoRoom = fmt.Errorf("%w: a backup would take space that the log, snapshot
 
 // Usage measures the backups on the data's disk that this member may delete. It may be called while Run is running.
 func (s *Schedule) Usage(ctx context.Context) space.Backups {
-	files, err := s.onDataDisk(ctx)
-	measureTask.Report(s.Log, err) // files that cannot be listed count as those of other programs
-
-	files = slices.Concat(filter(files, file.isExtra), filter(files, file.isRegular)) // extra backups are deleted first
-	s.measured = files
-
-	usage := space.Backups{Default: s.usesDefaultDir() || !s.local.Load()}
-	if len(files) > 0 {
-		i := s.indexOfLatest(files)
-		usage.Older = totalBytes(files[:i])
-		usage.Latest = files[i].Bytes
+	s.measure(ctx)
+	usage := space.Backups{
+		Older:   s.measured.older,
+		Latest:  s.measured.latest,
+		Default: s.usesDefaultDir() || !s.local.Load(),
 	}
 	if s.writesToDataDisk() {
 		data := s.Store.Summary()
@@ -76,7 +70,7 @@ func (s *Schedule) Follow(ctx context.Context, plan space.Plan) {
 // deleteOldest deletes the oldest of the measured backups until it has freed the missing bytes. It does not list them
 // again: if Run had deleted an old one in the meantime, the latest one could be deleted in its place.
 func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
-	for i, f := range s.measured {
+	for i, f := range s.measured.files {
 		if missing <= 0 {
 			break
 		}
@@ -84,7 +78,7 @@ func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
 			return err
 		}
 		s.shortened.Store(true)
-		s.unpublish(f, s.measured[i+1:])
+		s.unpublish(f, s.measured.files[i+1:])
 		s.Log.Warn("old backup deleted: disk space is low; to keep more, free some space or change --backup-dir",
 			zap.String("file", f.Name))
 		missing -= f.Bytes
