@@ -34,7 +34,7 @@ jobs:
         with:
           go-version: ${{ matrix.go }}
           cache: false # this action would update its cache only when the dependencies change
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: /tmp/go
           key: go-${{ matrix.go }}-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
@@ -124,7 +124,7 @@ jobs:
         with:
           go-version: oldstable
           cache: false
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         with:
           path: /tmp/go
           key: go-oldstable-${{ hashFiles('**/go.mod') }}-${{ github.sha }}
