@@ -42,12 +42,7 @@ var (
 
 // simSeeds returns the number of seeds that TestSim runs without flags. In the largest number, every situation of
 // simulation.Markers occurs.
-func simSeeds() uint64 {
-	if effort.Race {
-		return 10
-	}
-	return effort.Pick[uint64](15, 300)
-}
+func simSeeds() uint64 { return effort.Pick[uint64](15, 300) }
 
 // keptSimSeeds have found bugs, and run even if there are fewer default seeds. If you change what a seed selects,
 // reintroduce the bugs and find new seeds.
@@ -89,6 +84,7 @@ func report(t *testing.T, res simulation.Result) {
 //	go test -run 'TestSim$' -sim.seed=17 -sim.trace=all . | less
 //	make sim SIM='-sim.duration=8h -sim.seed=1000000'          runs overnight
 func TestSim(t *testing.T) {
+	effort.Sequential(t)
 	start := time.Now()
 	first := max(*simSeed, 1)
 	var last uint64
@@ -144,6 +140,7 @@ func TestSim(t *testing.T) {
 
 // TestSimKeptSeeds runs keptSimSeeds, and checks that they still have their scenario.
 func TestSimKeptSeeds(t *testing.T) {
+	effort.Sequential(t)
 	for _, seed := range keptSimSeeds {
 		res := simulate(t, seed, nil)
 		if res.Failure != "" {
@@ -156,6 +153,7 @@ func TestSimKeptSeeds(t *testing.T) {
 
 // TestSimClosedCluster simulates clusters that await a restore. -sim.seed selects one seed.
 func TestSimClosedCluster(t *testing.T) {
+	effort.Sequential(t)
 	first := max(*simSeed, 1)
 	last := cmp.Or(*simSeed, simSeeds())
 	cover := engine.Cover{}
@@ -176,6 +174,7 @@ func TestSimClosedCluster(t *testing.T) {
 
 // TestSimReplays checks that two runs of a seed have the same events.
 func TestSimReplays(t *testing.T) {
+	effort.Sequential(t)
 	for seed := uint64(1); seed <= effort.Pick[uint64](3, 8); seed++ {
 		one, two := simulate(t, seed, nil), simulate(t, seed, nil)
 		if one.Trace.Hash() != two.Trace.Hash() || one.Trace.Len() != two.Trace.Len() {

@@ -174,7 +174,7 @@ func (s *docShell) run(command string) (output string) {
 
 // Every command in docs/reference/http-api.md has the output, status and headers that the page shows, and conforms to
 // api/openapi.json. The page has an example of every operation.
-func TestDocsCommands(t *testing.T) {
+func TestBasicsDocsCommands(t *testing.T) {
 	t.Parallel()
 	steps := docSteps(t, harness.ReadFile(t, "../../docs/reference/http-api.md"), 20)
 	s := harness.StartCluster(t, 3, "--listen-etcd=")

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -23,7 +24,7 @@ var (
 // TestDocker runs the commands in docs/reference/docker.md in a real engine, and checks the data after each step.
 func TestDocker(t *testing.T) {
 	if *dockerGoImage == "" || *dockerEtcdImage == "" {
-		t.Skip("needs a Docker engine: run make docker")
+		effort.Elsewhere(t, "make docker, which needs a Docker engine")
 	}
 	e := newEngine(t)
 	e.follow("Run Pontoon in Docker")

@@ -23,8 +23,8 @@ type job struct {
 	env    map[string]string
 }
 
-// TestGitPage follows docs/git.md, and then runs the jobs of each pipeline file in a clone, as a runner would.
-func TestGitPage(t *testing.T) {
+// TestBasicsGitPage follows docs/git.md, and then runs the jobs of each pipeline file in a clone, as a runner would.
+func TestBasicsGitPage(t *testing.T) {
 	t.Parallel()
 	for name, read := range map[string]func(*testing.T) map[string]job{"github": githubJobs, "gitlab": gitlabJobs} {
 		t.Run(name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
@@ -33,7 +34,7 @@ const kubernetesTimeout = 11 * time.Minute
 // The installation always runs; -run can select among the other procedures.
 func TestHelm(t *testing.T) {
 	if *helmContext == "" || *helmImage == "" {
-		t.Skip("needs a Kubernetes cluster: run make helm CONTEXT=… IMAGE=…")
+		effort.Elsewhere(t, "make helm CONTEXT=… IMAGE=…, which needs a Kubernetes cluster")
 	}
 	r := newRelease(t)
 	r.install()

@@ -13,7 +13,7 @@ import (
 // These tests follow the pages that need only a development member.
 
 // The shop follows its settings, whatever else is written or deleted, and keeps serving without the member.
-func TestProgramsPage(t *testing.T) {
+func TestBasicsProgramsPage(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "python3")
 	r := newReader(t, "programs")
@@ -39,7 +39,7 @@ func TestProgramsPage(t *testing.T) {
 	r.await(visit + " # → Bye")
 }
 
-func TestRecipes(t *testing.T) {
+func TestBasicsRecipes(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, "recipes", "reference/recipes", "reference/import-export")
 	r.addProgram("server", "exec sleep 600")
@@ -106,7 +106,7 @@ func TestCronLine(t *testing.T) {
 	}
 }
 
-func TestUndoPage(t *testing.T) {
+func TestBasicsUndoPage(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, "undo", "reference/undo")
 	r.followAll()

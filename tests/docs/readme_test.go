@@ -171,7 +171,7 @@ func readmeMatches(got, want string) bool {
 var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 
 // This test uses the prebuilt binary. TestRaftexampleHabits covers the build in tools/start.sh.
-func TestReadmeCommands(t *testing.T) {
+func TestBasicsReadmeCommands(t *testing.T) {
 	t.Parallel()
 	r := newReadmeRun(t, t.TempDir(), "go.mod", "go.sum")
 	harness.Must(t, os.Mkdir(filepath.Join(r.dir, "tools"), 0o700))

@@ -129,6 +129,7 @@ func (w *world) check(served map[uint64]bool) (map[uint64]bool, bool) {
 // Test all orders in which three members can create a cluster, while at most two of their data
 // directories are lost.
 func TestBootstrapInAnyOrder(t *testing.T) {
+	effort.Sequential(t)
 	for _, once := range []bool{true, false} {
 		type state struct {
 			w      world
@@ -196,6 +197,7 @@ func (w *world) key(served map[uint64]bool) any {
 
 // Members start with lists of different lengths, which are corrected later.
 func TestBootstrapWithDifferentLists(t *testing.T) {
+	effort.Sequential(t)
 	created := map[int]int{}
 	for seed := range uint64(1000) {
 		r := rand.New(rand.NewPCG(seed, 1))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/data/history"
+	"pontoon/internal/testing/effort"
 )
 
 // inFormat12 reads a snapshot in format 12. While the history is empty, the formats have the same bytes.
@@ -29,6 +30,7 @@ func TestPinnedChecksumsOfFormat12(t *testing.T) {
 
 // The conversion keeps all data, and gives the same result whether or not the state was read from a snapshot.
 func TestLeaveFormat12(t *testing.T) {
+	effort.Sequential(t)
 	w := newPinnedWorkload(t, inFormat12(t, snapshot(t, nil, NewClusterState())))
 	w.write(256<<20, 16<<20)
 	s := w.state

@@ -70,6 +70,7 @@ func peakGrowth(f func()) int64 {
 }
 
 func TestFullStoreMemory(t *testing.T) {
+	effort.Sequential(t)
 	keys := effort.Pick(150_000, 1_000_000)
 	deleteAll := Command{Op: OpDeleteRange}
 	withQuota := &Token{Name: "app", Rights: AllRights, Limits: Limits{Keys: int64(keys)}}
@@ -166,6 +167,7 @@ func TestFullStoreMemory(t *testing.T) {
 
 // Members compare their checksums, so large deletes must have the results that they have in every release.
 func TestLargeDeletesKeepTheirChecksums(t *testing.T) {
+	effort.Sequential(t)
 	deleteKeys := func(from, to int) TxnOp { return TxnOp{Op: OpDeleteRange, Span: between(smallKey(from), smallKey(to))} }
 	putKey := func(i int) TxnOp { return TxnOp{Op: OpPut, Key: smallKey(i), Value: []byte("again")} }
 	txn := func(ops ...TxnOp) Command { return Command{Op: OpTxn, Txn: &Txn{Then: ops}} }

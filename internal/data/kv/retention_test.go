@@ -10,6 +10,7 @@ import (
 
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/record"
+	"pontoon/internal/testing/effort"
 )
 
 // applyUnchecked is apply for large states, which take too long to check after each command.
@@ -70,6 +71,7 @@ func valuesAt(t *testing.T, s *State, revision int64) (sum uint64) {
 
 // A delete of all keys stays in the history, even if both the data and the history were at their limits.
 func TestLargeDeleteStaysInHistory(t *testing.T) {
+	effort.Sequential(t)
 	const keys, total = 4000, 5_500_000 // the data uses four fifths
 	for name, commands := range largeDeletes(keys) {
 		t.Run(name, func(t *testing.T) {
@@ -204,6 +206,7 @@ func TestExcessOfJobQueue(t *testing.T) {
 
 // A large delete is not in excess, wherever in a block it begins, until later changes have used up the allowance.
 func TestExcessKeepsLargeDelete(t *testing.T) {
+	effort.Sequential(t)
 	const keys, allowance = 1000, 100_000
 	for name, commands := range largeDeletes(keys) {
 		for updates := 0; updates <= 500; updates += 100 {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/effort"
 )
 
 // allocatedBy returns how many bytes f allocates.
@@ -20,6 +21,7 @@ func allocatedBy(f func()) int {
 
 // The delete of a full store must be listed and undone with little memory for each key, and can be stopped halfway.
 func TestHugeDelete(t *testing.T) {
+	effort.Sequential(t)
 	const keys = hugeRevision
 	s := kv.NewState()
 	txn := &kv.Txn{CountsOnly: true}

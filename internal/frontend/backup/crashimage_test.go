@@ -16,6 +16,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/disktest"
+	"pontoon/internal/testing/effort"
 )
 
 // TestCrashLife is not a test of its own: TestCrashImages runs it under strace. It replaces a backup several times: in
@@ -23,7 +24,7 @@ import (
 func TestCrashLife(t *testing.T) {
 	dir := os.Getenv("PONTOON_CRASH_LIFE")
 	if dir == "" {
-		t.Skip("TestCrashImages runs it")
+		effort.Elsewhere(t, "as a child process of TestCrashImages")
 	}
 	promises, err := os.Create(os.Getenv("PONTOON_CRASH_PROMISES"))
 	parent := filepath.Dir(filepath.Clean(dir))

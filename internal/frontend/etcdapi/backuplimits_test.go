@@ -204,6 +204,7 @@ func describeState(s *kv.State) map[string]any {
 
 // A state with every size and counter at its limit survives both formats, and so does the result.
 func TestRestoreAtTheLimits(t *testing.T) {
+	effort.Sequential(t)
 	for seed := range effort.Pick[uint64](2, 8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			f := filler{t: t, rand: rand.New(rand.NewPCG(seed, 0)), state: kv.NewClusterState()}

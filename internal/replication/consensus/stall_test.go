@@ -108,6 +108,7 @@ func TestFollowersAreAskedInTurn(t *testing.T) {
 
 // Members pass leadership on less and less often if this does not help.
 func TestLeadershipIsNotPassedAroundForever(t *testing.T) {
+	effort.Sequential(t)
 	n := newLeader(t)
 	n.append(t, 10)
 	perHour := func() (count int) {

@@ -372,6 +372,7 @@ func runScenarios(t *testing.T, scenarios map[string]scenario) {
 }
 
 func TestElection(t *testing.T) {
+	effort.Sequential(t)
 	runScenarios(t, map[string]scenario{
 		"one voter and a learner": {members: 2, voters: 0b01, changes: []set{0b11}, maxTerm: 2, maxEntries: 4},
 		"three voters":            {members: 3, voters: 0b111, maxTerm: 3, maxEntries: 3},

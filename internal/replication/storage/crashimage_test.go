@@ -22,6 +22,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/disktest"
+	"pontoon/internal/testing/effort"
 )
 
 // promise is what a member must keep from the moment when the promise appears in the trace.
@@ -165,7 +166,7 @@ func (l *crashLife) retire(table *membership.Table) *membership.Table {
 func TestCrashLife(t *testing.T) {
 	dir := os.Getenv("PONTOON_CRASH_LIFE")
 	if dir == "" {
-		t.Skip("TestCrashImages runs it")
+		effort.Elsewhere(t, "as a child process of TestCrashImages")
 	}
 	disktest.SmallSegments(t, 8<<10)
 	to, err := os.Create(os.Getenv("PONTOON_CRASH_PROMISES"))

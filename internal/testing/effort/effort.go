@@ -4,7 +4,8 @@
 //	go test -tags long ./...  everything, which may need other programs or root
 //
 // A test that can scale its workload up or down calls Pick. A test that is always slow, measures real time or needs
-// another program belongs in a file with the build tag long.
+// another program belongs in a file with the build tag long. Tests also run with the race detector, unless they call
+// Sequential.
 package effort
 
 // Pick returns the argument for the current level. With the race detector, which makes tests many times slower, it

@@ -7,11 +7,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pontoon/internal/testing/effort"
 )
 
 // People copy commands from documents, examples, help texts and the console into scripts. There, a failed request must
 // not look like a success, and must not replace an earlier backup.
 func TestCommandsAreSafeInScripts(t *testing.T) {
+	effort.Sequential(t)
 	t.Chdir(root)
 	// These commands check the result in another way.
 	exceptions := []string{
