@@ -33,7 +33,10 @@ const (
 //
 // A candidate never reads the values of other candidates, because no memory is reserved for copies of them.
 type candidate struct {
-	s         *Server
+	core   *core
+	kv     keyCalls
+	leases leaseCalls
+
 	name      []byte
 	lease     int64  // If it is zero, run grants a lease.
 	value     []byte // It is part of the request, whose memory stays reserved until the call ends.
@@ -57,7 +60,7 @@ func candidatesFor(name []byte) record.Span { return record.Prefix(string(name) 
 // run waits until the candidate wins, and returns the header of the read that confirmed the win. It fails if there are
 // too many waiters, if this member becomes unavailable, or if the caller's credentials are revoked.
 func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
-	sender, err := c.s.caller(ctx)
+	sender, err := c.core.caller(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -66,14 +69,14 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	if err := c.accept(ctx, principal); err != nil {
 		return nil, err
 	}
-	if !c.s.acquireWatch(principal, memory) {
+	if !c.core.memory.acquireWatch(principal, memory) {
 		return nil, errs.LimitStreamMemory.Reached()
 	}
-	defer c.s.releaseWatch(principal, memory)
+	defer c.core.memory.releaseWatch(principal, memory)
 
 	// If the caller gives up, the candidate must leave at once, before a retry can adopt its key.
 	callOf(ctx).cancelable = true
-	ctx, cancel := c.s.untilUnavailable(ctx)
+	ctx, cancel := c.core.untilUnavailable(ctx)
 	defer cancel()
 	header, err := c.acquireWithLease(ctx)
 	if err == nil {
@@ -88,20 +91,20 @@ func (c *candidate) run(ctx context.Context) (*pb.ResponseHeader, error) {
 	return nil, err
 }
 
-// accept is like Server.acceptWaitingStream, but also considers the memory that a large request holds.
+// accept is like callMemory.acceptWaitingStream, but also considers the memory that a large request holds.
 func (c *candidate) accept(ctx context.Context, principal string) error {
 	large := len(c.name)+len(c.value) > freeBody/2 // A smaller request needs no reservation, even in base64.
-	if large && !c.s.limits.Memory.Requests.MayWait(principal) {
+	if large && !c.core.limits.Memory.Requests.MayWait(principal) {
 		return errs.LimitWaiters.Reached()
 	}
-	return c.s.acceptWaitingStream(ctx, principal, candidateCall)
+	return c.core.memory.acceptWaitingStream(ctx, principal, candidateCall)
 }
 
 // acquireWithLease is like acquire, but grants a lease if the caller has none, and revokes that lease on error. Without
 // the revocation, a caller that gave up while its key was being created would stay queued until the lease expired.
 func (c *candidate) acquireWithLease(ctx context.Context) (header *pb.ResponseHeader, err error) {
 	ownsLease := c.lease == 0
-	c.lease, err = c.s.leaseOrDefault(ctx, c.lease)
+	c.lease, err = leaseOrDefault(ctx, c.leases, c.lease)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +114,7 @@ func (c *candidate) acquireWithLease(ctx context.Context) (header *pb.ResponseHe
 	}
 	if err != nil && ownsLease {
 		revoke := &pb.LeaseRevokeRequest{ID: c.lease}
-		_, _ = c.s.LeaseRevoke(context.WithoutCancel(ctx), revoke) // If this fails, the lease expires.
+		_, _ = c.leases.LeaseRevoke(context.WithoutCancel(ctx), revoke) // If this fails, the lease expires.
 	}
 	return header, err
 }
@@ -134,7 +137,7 @@ func (c *candidate) acquire(ctx context.Context) (*pb.ResponseHeader, error) {
 
 // join creates the key, or adopts the one that the lease already has. It reports whether there are no other candidates.
 func (c *candidate) join(ctx context.Context) (alone bool, err error) {
-	defer c.s.releaseResults(ctx)
+	defer c.core.memory.releaseResults(ctx)
 	c.key = fmt.Appendf(nil, "%s/%x", c.name, c.lease)
 	all := candidatesFor(c.name)
 	count := rangeRequest(&pb.RangeRequest{Key: []byte(all.Start), RangeEnd: []byte(all.End), CountOnly: true})
@@ -165,7 +168,7 @@ func (c *candidate) join(ctx context.Context) (alone bool, err error) {
 
 // writeKey executes a transaction that writes the key if its condition holds.
 func (c *candidate) writeKey(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	resp, err := c.s.Txn(ctx, r)
+	resp, err := c.kv.Txn(ctx, r)
 	c.keyMayRemain = resp.GetSucceeded() || errors.Is(err, errs.CommitTimeout)
 	return resp, err
 }
@@ -209,11 +212,11 @@ func (c *candidate) wait(ctx context.Context) (*pb.ResponseHeader, error) {
 func (c *candidate) firstKey(
 	ctx context.Context, order pb.RangeRequest_SortOrder, maxCreated int64,
 ) (*pb.RangeResponse, error) {
-	defer c.s.releaseResults(ctx)
+	defer c.core.memory.releaseResults(ctx)
 	r := firstByCreation(candidatesFor(c.name), order)
 	r.KeysOnly = true
 	r.MaxCreateRevision = maxCreated
-	return c.s.Range(ctx, r)
+	return c.kv.Range(ctx, r)
 }
 
 // waitForChange returns when the candidate's key or the key ahead of it may have been deleted. It fails if the
@@ -222,19 +225,19 @@ func (c *candidate) firstKey(
 // It subscribes before it checks the two keys, so it cannot miss a deletion, and needs no history. Puts wake it too,
 // because a transaction that deletes a key and creates it again causes only a put.
 func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) error {
-	sender, err := c.s.reader(ctx, candidatesFor(c.name))
+	sender, err := c.core.reader(ctx, candidatesFor(c.name))
 	if err != nil {
 		return err
 	}
 	keys := []record.Span{record.SingleKey(string(c.key)), record.SingleKey(string(ahead.Key))}
-	watcher, _, _, err := c.s.node.Subscribe(watch.Filter{Spans: keys}, false)
+	watcher, _, _, err := c.core.node.Subscribe(watch.Filter{Spans: keys}, false)
 	if err != nil {
 		return err
 	}
 	defer watcher.Close()
 
 	checkAhead := &pb.RequestOp_RequestTxn{RequestTxn: ifCreatedAt(ahead.Key, ahead.CreateRevision)}
-	resp, err := c.s.Txn(ctx, ifCreatedAt(c.key, c.created, &pb.RequestOp{Request: checkAhead}))
+	resp, err := c.kv.Txn(ctx, ifCreatedAt(c.key, c.created, &pb.RequestOp{Request: checkAhead}))
 	if err != nil {
 		return err
 	}
@@ -260,10 +263,10 @@ func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) e
 // Candidates that give up at the same time can overload the member, and no client would retry the deletion, so leave
 // retries until the request timeout. If it fails, the key remains until its lease expires or is revoked.
 func (c *candidate) leave(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.s.limits.DefaultTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.core.limits.DefaultTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		_, err := c.s.Txn(ctx, ifCreatedAt(c.key, c.created, deleteRequest(c.key)))
+		_, err := c.kv.Txn(ctx, ifCreatedAt(c.key, c.created, deleteRequest(c.key)))
 		if err == nil {
 			c.keyMayRemain = false
 		}

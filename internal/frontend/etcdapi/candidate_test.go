@@ -95,7 +95,7 @@ func TestCandidateKeyDeleted(t *testing.T) {
 	}
 	expire := func(_ *testing.T, n *testNode) { n.pass(time.Minute) }
 	unlock := func(t *testing.T, n *testNode) {
-		_, err := n.server.Unlock(directCall(t), &lpb.UnlockRequest{Key: []byte(own)})
+		_, err := n.server.services.lock.Unlock(directCall(t), &lpb.UnlockRequest{Key: []byte(own)})
 		if err != nil {
 			t.Error(err)
 		}
@@ -103,7 +103,7 @@ func TestCandidateKeyDeleted(t *testing.T) {
 	resign := func(t *testing.T, n *testNode) {
 		e, _ := n.Clone().Get(own)
 		leader := &epb.LeaderKey{Name: []byte("q"), Key: []byte(own), Rev: e.CreateRevision, Lease: 2}
-		_, err := n.server.Resign(directCall(t), &epb.ResignRequest{Leader: leader})
+		_, err := n.server.services.election.Resign(directCall(t), &epb.ResignRequest{Leader: leader})
 		if err != nil {
 			t.Error(err)
 		}

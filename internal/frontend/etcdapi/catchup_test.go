@@ -22,8 +22,8 @@ func TestWriteWhileLearningOfTokens(t *testing.T) {
 	ctx := directCall(t)
 	callOf(ctx).path = pb.KV_Put_FullMethodName
 	callOf(ctx).Authorization = []string{"Bearer " + token}
-	_, err := n.server.Put(ctx, &pb.PutRequest{Key: []byte("k")})
-	if got := n.server.fail(ctx, err); got != errRetryWrite {
+	_, err := n.server.services.kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
+	if got := n.server.core.fail(ctx, err); got != errRetryWrite {
 		t.Errorf("Put returned %v, want %v", got, errRetryWrite)
 	}
 	if keys := n.Clone().Len(); keys != 0 {
@@ -47,7 +47,7 @@ func (n catchingUpNode) Read(
 func TestAuthStatusWhileLearningOfTokens(t *testing.T) {
 	n := newTestNode()
 	n.startAs(t, catchingUpNode{n, func() { n.token(t, "admin", kv.AllRights) }})
-	resp, err := n.server.AuthStatus(directCall(t), nil)
+	resp, err := n.server.services.auth.AuthStatus(directCall(t), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -61,12 +61,12 @@ func TestPhysicalCompaction(t *testing.T) {
 		{"revision: 4", rpctypes.ErrGRPCCompacted},
 		{"revision: 6 physical: true", rpctypes.ErrGRPCFutureRev},
 	} {
-		_, err := n.server.Compact(directCall(t), parse[pb.CompactionRequest](t, step.request))
+		_, err := n.server.services.kv.Compact(directCall(t), parse[pb.CompactionRequest](t, step.request))
 		if got := n.Changes().Compacted(); !errors.Is(err, step.err) || got != 0 {
 			t.Errorf("%+v: %v, compacted %d", step, err, got)
 		}
 	}
-	r, err := n.server.Range(directCall(t), parse[pb.RangeRequest](t, `key: "k" revision: 4`))
+	r, err := n.server.services.kv.Range(directCall(t), parse[pb.RangeRequest](t, `key: "k" revision: 4`))
 	if err != nil || string(r.Kvs[0].Value) != "4" {
 		t.Errorf("at the compacted revision: %v, %v", r, err)
 	}

@@ -51,7 +51,7 @@ func (n *testNode) onNextProposal(f func()) { n.OnAccepted = sync.OnceFunc(f) }
 func TestLargeDeleteWithPrevKV(t *testing.T) {
 	n := serveLargeFolder(t)
 	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: new(history.Limits)})
-	memory := n.server.limits.Memory
+	memory := n.server.core.limits.Memory
 	n.onNextProposal(func() {
 		n.Apply(kv.Command{Op: kv.OpPut, Key: "0", Value: []byte("changed")}, kv.Command{Op: kv.OpPut, Key: "9new"})
 		memory.Responses.Force("", memory.Responses.Limit)
@@ -104,7 +104,7 @@ func TestTooLargeDeleteIsRefused(t *testing.T) {
 	n := serve(t)
 	n.fill(t, keys, 0)
 	n.limitRanges((keys - 1) * entryBytes)
-	_, err := n.server.DeleteRange(directCall(t), parse[pb.DeleteRangeRequest](t, `key: "0" range_end: "a" prev_kv: true`))
+	_, err := n.server.services.kv.DeleteRange(directCall(t), parse[pb.DeleteRangeRequest](t, `key: "0" range_end: "a" prev_kv: true`))
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "nothing was deleted") {
 		t.Errorf("the delete returned %v, want an InvalidArgument error saying that nothing was deleted", err)
 	}
@@ -118,7 +118,7 @@ func TestLargeDeleteWaitsForMemory(t *testing.T) {
 		t.Run(fmt.Sprintf("%d values of %d bytes", tt.keys, tt.valueBytes), func(t *testing.T) {
 			n := serve(t)
 			n.Apply(putsOf(tt.keys, tt.valueBytes))
-			budget := &n.server.limits.Memory.Responses
+			budget := &n.server.core.limits.Memory.Responses
 			budget.Force("", budget.Limit)
 			c := n.dial(t, clientv3.Config{})
 			ended := make(chan error, 1)

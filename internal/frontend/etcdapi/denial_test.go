@@ -19,7 +19,7 @@ import (
 func TestDeniedCallsAreLogged(t *testing.T) {
 	n := serve(t)
 	core, logs := observer.New(zap.WarnLevel)
-	n.server.access.Log = zap.New(core)
+	n.server.core.access.Log = zap.New(core)
 	n.Apply(kv.Command{Op: kv.OpGrant, Lease: 1, TTL: time.Hour})
 	n.token(t, "admin", kv.AllRights)
 	token := n.token(t, "app", kv.Rights{Grants: []kv.Grant{{Prefix: "a", Write: true}}})
@@ -72,8 +72,8 @@ func TestDeniedCallsAreLogged(t *testing.T) {
 	wantLine("a watch", "map[key:/w lacks:read token:app]")
 
 	for i := range 100 {
-		_, err := n.server.Range(ctx, &pb.RangeRequest{Key: fmt.Append(nil, "other", i)})
-		_ = n.server.fail(ctx, err)
+		_, err := n.server.services.kv.Range(ctx, &pb.RangeRequest{Key: fmt.Append(nil, "other", i)})
+		_ = n.server.core.fail(ctx, err)
 	}
 	if logs.Len() > 10 {
 		t.Errorf("100 denied calls have written %d lines, want at most 10", logs.Len())

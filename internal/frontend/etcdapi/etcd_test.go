@@ -410,13 +410,13 @@ func TestErrorsAreTranslated(t *testing.T) {
 	n.start(t)
 	ctx := withJSONCall(httptest.NewRequest(http.MethodPost, "/v3/kv/put", http.NoBody))
 	for _, err := range errs.All() {
-		if code := status.Code(n.server.fail(ctx, err)); code == codes.Unknown != slices.Contains(never, err) {
+		if code := status.Code(n.server.core.fail(ctx, err)); code == codes.Unknown != slices.Contains(never, err) {
 			t.Errorf("%v is returned as %v", err, code)
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	cancel()
-	if err := n.server.fail(ctx, errors.New("broken pipe")); status.Code(err) != codes.Canceled {
+	if err := n.server.core.fail(ctx, errors.New("broken pipe")); status.Code(err) != codes.Canceled {
 		t.Errorf("an error after the client has left is logged as unexpected: %v", err)
 	}
 }
@@ -424,7 +424,7 @@ func TestErrorsAreTranslated(t *testing.T) {
 // Connections without calls of known clients are closed to make room for others.
 func TestIdleConnectionsMakeRoom(t *testing.T) {
 	n := serve(t)
-	n.server.limits.DefaultTimeout = time.Hour // for bodies
+	n.server.core.limits.DefaultTimeout = time.Hour // for bodies
 	addr := strings.TrimPrefix(n.url, "http://")
 	settings := "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 	for _, x := range []struct{ name, sent, response string }{
@@ -482,8 +482,8 @@ func TestLargeRangeReleasesMemory(t *testing.T) {
 	for i := range smallRange + 1 {
 		n.put(t, fmt.Sprint(i), "")
 	}
-	r, err := n.server.Range(directCall(t), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
-	if used := n.server.limits.Memory.Responses.Used(); err != nil || len(r.Kvs) != smallRange+1 || used != 0 {
+	r, err := n.server.services.kv.Range(directCall(t), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
+	if used := n.server.core.limits.Memory.Responses.Used(); err != nil || len(r.Kvs) != smallRange+1 || used != 0 {
 		t.Errorf("%d keys, %v; %d bytes are still reserved", len(r.GetKvs()), err, used)
 	}
 }

@@ -44,14 +44,15 @@ func (m *eventMessage) load(w *oneWatch, events iter.Seq[*history.Event], cache 
 	m.events = events
 	m.cache = cache
 	m.visited = 0
-	m.divide(w.fragment)
+	m.splits = w.fragment
+	m.divide()
 	if len(m.fragments) == 1 && m.memory(m.fragments[0]) > m.maxMemory {
-		m.divide(true)
+		m.splits = true
+		m.divide()
 	}
 }
 
-func (m *eventMessage) divide(splits bool) {
-	m.splits = splits
+func (m *eventMessage) divide() {
 	m.fragments = m.fragments[:0]
 	m.events(m.measure)
 }

@@ -61,7 +61,7 @@ func TestTooLargeRevisionIsFragmented(t *testing.T) {
 	n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(2 << 20) })
 	n.Apply(putsOf(keys, valueBytes))
 
-	c := n.dial(t, clientv3.Config{MaxCallRecvMsgSize: int(n.server.limits.MaxResult())})
+	c := n.dial(t, clientv3.Config{MaxCallRecvMsgSize: int(n.server.core.limits.MaxResult())})
 	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
 	defer cancel()
 	r := <-c.Watch(ctx, "0", clientv3.WithFromKey(), clientv3.WithRev(2))

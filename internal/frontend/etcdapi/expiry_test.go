@@ -77,12 +77,12 @@ func TestExpiredLogin(t *testing.T) {
 			t.Parallel()
 			n := serve(t)
 			n.grant(t, 1)
-			n.server.access.LoginTTL = ttlAtLogin
+			n.server.core.access.LoginTTL = ttlAtLogin
 			login, err := n.requireLogins(t).Authenticate(t.Context(), "root", "p")
 			if err != nil {
 				t.Fatal(err)
 			}
-			n.server.access.LoginTTL = time.Minute
+			n.server.core.access.LoginTTL = time.Minute
 			ctx, conn := n.plainConn(t, login.Token)
 			renew := func() error {
 				stream, err := pb.NewLeaseClient(conn).LeaseKeepAlive(ctx)
@@ -156,7 +156,7 @@ func TestClientOutlastsItsLogin(t *testing.T) {
 	t.Parallel()
 	const ttl = 2 * time.Second
 	n := serve(t)
-	n.server.access.LoginTTL = ttl
+	n.server.core.access.LoginTTL = ttl
 	ctx := t.Context()
 	c := n.requireLogins(t)
 	login, err := c.Authenticate(ctx, "root", "p")

@@ -113,8 +113,8 @@ func TestReadsOfFullStore(t *testing.T) {
 	memory := fairshare.NewMemory(space.MinBuffer)
 	n.startAs(t, n, func(l *frontend.Limits) { l.Memory = memory })
 	admin := n.fillWithEverything(t)
-	httpAPI := n.httpAPI(n.server.access, memory)
-	limit := n.server.limits.MaxResult()
+	httpAPI := n.httpAPI(n.server.core.access, memory)
+	limit := n.server.core.limits.MaxResult()
 
 	for _, read := range fullStoreReads {
 		ctx, cancel := context.WithCancel(t.Context())

@@ -103,16 +103,16 @@ var growthOperations = []struct {
 		return s.apply(kv.Command{Op: kv.OpUpdateToken, Key: "app", Update: &kv.Update{MaxKeys: new(int64(100 + i))}})
 	}},
 	{"get", func(s *growingStore, _ int) error {
-		return errorOf(s.server.Range(s.ctx, &pb.RangeRequest{Key: []byte("app/0")}))
+		return errorOf(s.server.services.kv.Range(s.ctx, &pb.RangeRequest{Key: []byte("app/0")}))
 	}},
 	{"list", func(s *growingStore, _ int) error {
-		return errorOf(s.server.Range(s.ctx, &pb.RangeRequest{Key: []byte("app/"), RangeEnd: []byte("app0")}))
+		return errorOf(s.server.services.kv.Range(s.ctx, &pb.RangeRequest{Key: []byte("app/"), RangeEnd: []byte("app0")}))
 	}},
 	{"first_page", func(s *growingStore, _ int) error {
-		return errorOf(s.server.Range(s.ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: 5}))
+		return errorOf(s.server.services.kv.Range(s.ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: 5}))
 	}},
 	{"get_old_revision", func(s *growingStore, _ int) error {
-		return errorOf(s.server.Range(s.ctx, &pb.RangeRequest{Key: []byte("app/0"), Revision: 5}))
+		return errorOf(s.server.services.kv.Range(s.ctx, &pb.RangeRequest{Key: []byte("app/0"), Revision: 5}))
 	}},
 	{"resume_watch", func(s *growingStore, _ int) error {
 		expand := func(history.Event, int) (next, prev bool) { return true, false }
@@ -120,8 +120,8 @@ var growthOperations = []struct {
 		return nil
 	}},
 	{"time_to_live", func(s *growingStore, _ int) error {
-		defer s.server.releaseResults(s.ctx)
-		return errorOf(s.server.LeaseTimeToLive(s.ctx, &pb.LeaseTimeToLiveRequest{ID: growthLease}))
+		defer s.server.core.memory.releaseResults(s.ctx)
+		return errorOf(s.server.services.lease.LeaseTimeToLive(s.ctx, &pb.LeaseTimeToLiveRequest{ID: growthLease}))
 	}},
 }
 

@@ -33,7 +33,7 @@ func TestHugeResponseDelaysNobody(t *testing.T) {
 			n := newTestNode()
 			n.startAs(t, n, func(l *frontend.Limits) { l.Memory = fairshare.NewMemory(space.MinBuffer) })
 			n.Apply(putsOf(keys, valueBytes))
-			responses := &n.server.limits.Memory.Responses
+			responses := &n.server.core.limits.Memory.Responses
 			responses.Force("", valueBytes) // steady readers never leave the budget empty
 			ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
 			defer cancel()
@@ -89,7 +89,7 @@ func largeWrites(t *testing.T, n *testNode) map[string]func() error {
 func TestWriteDoesNotWaitForReaders(t *testing.T) {
 	n := serve(t)
 	n.Apply(putsOf(1, 2*smallResponse))
-	memory := n.server.limits.Memory
+	memory := n.server.core.limits.Memory
 	n.exhaust(t, &memory.Responses)
 	for name, write := range largeWrites(t, n) {
 		if err := write(); err != nil {
@@ -118,7 +118,7 @@ func TestAppliedWriteDoesNotTimeOut(t *testing.T) {
 		l.MaxTimeout = timeout
 	})
 	n.Apply(putsOf(1, 2*smallResponse), kv.Command{Op: kv.OpPut, Key: "k"})
-	memory := n.server.limits.Memory
+	memory := n.server.core.limits.Memory
 	n.exhaust(t, &memory.Responses)
 	release := fill(&memory.Writes)
 	writes := largeWrites(t, n)
@@ -146,7 +146,7 @@ func TestWaitingWriteIsNotAborted(t *testing.T) {
 	t.Parallel()
 	n := serve(t)
 	n.Apply(putsOf(1, 2*smallResponse), kv.Command{Op: kv.OpPut, Key: "k"})
-	limits := &n.server.limits
+	limits := &n.server.core.limits
 	core, aborts := observer.New(zap.WarnLevel)
 	limits.MaxHeap = 1
 	limits.AbortLog = zap.New(core)

@@ -161,7 +161,7 @@ func TestVersionAndHealth(t *testing.T) {
 func TestJSONBodiesAreBounded(t *testing.T) {
 	t.Parallel()
 	n := serve(t)
-	bodies := &n.server.limits.Memory.Requests
+	bodies := &n.server.core.limits.Memory.Requests
 	bodies.Force("", bodies.Limit)
 	large := `{"key":"YQ==","value":"` + strings.Repeat("YWFh", 64<<10) + `"}`
 	if status, _ := n.post(t, "/v3/kv/put", large); status != http.StatusTooManyRequests {

@@ -46,20 +46,21 @@ func (r *renewals) Send(m *pb.LeaseKeepAliveResponse) error {
 func TestRenewalsAreProposedTogether(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 1)
-	n.server.limits.MaxInFlight = 1 // together they need only one slot
-	memory, waiting := &n.server.limits.Memory.Renewals, make(chan int64, maxRenewals)
+	n.server.core.limits.MaxInFlight = 1 // together they need only one slot
+	memory, waiting := &n.server.core.limits.Memory.Renewals, make(chan int64, maxRenewals)
 	for i := range int64(maxRenewals) {
 		waiting <- i % 2 // every second one names no lease
 	}
 	memory.Limit = 4 * renewalBytes
 	stream := &renewals{ctx: directCall(t)}
-	if err := n.server.renewAndRespond(stream, 1, waiting); err != nil || !slices.Equal(stream.ttls, []int64{10, 0, 10, 0, 10}) {
+	err := n.server.services.lease.renewAndRespond(stream, 1, waiting)
+	if err != nil || !slices.Equal(stream.ttls, []int64{10, 0, 10, 0, 10}) {
 		t.Errorf("TTLs %v, %v", stream.ttls, err)
 	}
 	if calls := n.renewCalls.Load(); calls != 1 {
 		t.Errorf("%d calls to the store, want 1", calls)
 	}
-	if slots := n.server.access.InFlight.Used.Load(); slots != 0 || memory.Used() != 0 {
+	if slots := n.server.core.access.InFlight.Used.Load(); slots != 0 || memory.Used() != 0 {
 		t.Errorf("%d slots and %d bytes are still in use", slots, memory.Used())
 	}
 }
@@ -100,7 +101,7 @@ func TestStreamRemembersShortestTTL(t *testing.T) {
 	n.Apply(kv.Command{Op: kv.OpGrant, Lease: 2, TTL: time.Minute})
 	ctx := directCall(t)
 	for _, id := range []int64{2, 1, 2, 2} {
-		if _, err := n.server.renew(ctx, []int64{id}); err != nil {
+		if _, err := n.server.services.lease.renew(ctx, []int64{id}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -114,8 +115,8 @@ func TestRenewalWithoutLeader(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 1)
 	n.setLeader(0)
-	n.server.limits.DefaultTimeout = time.Millisecond
-	if responses, err := n.server.renew(directCall(t), []int64{1}); err == nil || len(responses) > 0 {
+	n.server.core.limits.DefaultTimeout = time.Millisecond
+	if responses, err := n.server.services.lease.renew(directCall(t), []int64{1}); err == nil || len(responses) > 0 {
 		t.Errorf("got %v, %v", responses, err)
 	}
 }
@@ -124,8 +125,8 @@ func TestAuditLogShowsFailedRenewal(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 1)
 	var audit strings.Builder
-	n.server.access.Audit = &audit
-	responses, err := n.server.renew(directCall(t), []int64{2, 1})
+	n.server.core.access.Audit = &audit
+	responses, err := n.server.services.lease.renew(directCall(t), []int64{2, 1})
 	if err != nil || len(responses) != 2 || !strings.Contains(audit.String(), "lease_not_found") {
 		t.Errorf("got %v, %v; audit log: %s", responses, err, &audit)
 	}
@@ -140,11 +141,11 @@ func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
 	for i := range many {
 		n.do(t, kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Lease: 2})
 	}
-	r, err := n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 1})
+	r, err := n.server.services.lease.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 1})
 	if err != nil || r.TTL != -1 {
 		t.Errorf("a lease that does not exist: %v, %v", r, err)
 	}
-	r, err = n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 2, Keys: true})
+	r, err = n.server.services.lease.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 2, Keys: true})
 	if err != nil || len(r.Keys) != many {
 		t.Errorf("got %d keys, %v; want %d", len(r.GetKeys()), err, many)
 	}
@@ -194,7 +195,7 @@ func TestTimeToLiveReadsKeysOnlyIfNeeded(t *testing.T) {
 		n.reads = 0
 		ctx := directCall(t)
 		callOf(ctx).Authorization = []string{"Bearer " + tt.token}
-		r, err := n.server.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: tt.keys})
+		r, err := n.server.services.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: tt.keys})
 		if err != nil || r.GrantedTTL != tt.wantTTL || n.reads != tt.wantReads {
 			t.Errorf("%s, with keys: %t: the granted TTL is %d after %d reads of the keys (%v), want %d after %d",
 				tt.token, tt.keys, r.GetGrantedTTL(), n.reads, err, tt.wantTTL, tt.wantReads)
@@ -207,7 +208,7 @@ func TestManyLeases(t *testing.T) {
 	for i := range int64(leasePage + 1) {
 		n.grant(t, kv.MinLeaseID+i)
 	}
-	r, err := n.server.LeaseLeases(directCall(t), &pb.LeaseLeasesRequest{})
+	r, err := n.server.services.lease.LeaseLeases(directCall(t), &pb.LeaseLeasesRequest{})
 	if err != nil || len(r.Leases) != leasePage+1 {
 		t.Errorf("got %d leases, %v; want %d", len(r.GetLeases()), err, leasePage+1)
 	}

@@ -15,7 +15,7 @@ func TestLeasesAreListedByExpiry(t *testing.T) {
 	for id, seconds := range map[int64]time.Duration{1: 70, 2: 30, 3: 60} {
 		n.do(t, kv.Command{Op: kv.OpGrant, Lease: id, TTL: seconds * time.Second})
 	}
-	resp, err := n.server.LeaseLeases(directCall(t), nil)
+	resp, err := n.server.services.lease.LeaseLeases(directCall(t), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -47,7 +47,7 @@ func TestLockService(t *testing.T) {
 	if body := <-second; !strings.Contains(body, `"key":"`) {
 		t.Error(body)
 	}
-	poll.Until(t, "no waiting calls", func() bool { return n.server.limits.Memory.Streams.Used() == 0 })
+	poll.Until(t, "no waiting calls", func() bool { return n.server.core.limits.Memory.Streams.Used() == 0 })
 }
 
 // A lock belongs to the lease that the client names, so it is released when that lease ends.
@@ -81,7 +81,7 @@ func TestLockCanceledTooLate(t *testing.T) {
 			giveUp()
 		}
 	}
-	if _, err := n.server.Lock(ctx, &lpb.LockRequest{Name: []byte("l")}); err == nil {
+	if _, err := n.server.services.lock.Lock(ctx, &lpb.LockRequest{Name: []byte("l")}); err == nil {
 		t.Error("the call succeeded")
 	}
 	if r, err := c.Leases(t.Context()); err != nil || len(r.Leases) != 0 {
@@ -114,10 +114,10 @@ func TestCanceledLock(t *testing.T) {
 func TestFailedRepetitionKeepsLock(t *testing.T) {
 	calls := map[string]func(context.Context, *Server) error{
 		"Lock": func(ctx context.Context, s *Server) error {
-			return errorOf(s.Lock(ctx, &lpb.LockRequest{Name: []byte("l"), Lease: 5}))
+			return errorOf(s.services.lock.Lock(ctx, &lpb.LockRequest{Name: []byte("l"), Lease: 5}))
 		},
 		"Campaign": func(ctx context.Context, s *Server) error {
-			return errorOf(s.Campaign(ctx, &epb.CampaignRequest{Name: []byte("l"), Lease: 5}))
+			return errorOf(s.services.election.Campaign(ctx, &epb.CampaignRequest{Name: []byte("l"), Lease: 5}))
 		},
 	}
 	for name, call := range calls {
@@ -157,7 +157,7 @@ func TestElectionService(t *testing.T) {
 		t.Error("without a leader: ", err)
 	}
 	large := &epb.CampaignRequest{Name: name.Name, Value: make([]byte, 1<<20)}
-	requests := &n.server.limits.Memory.Requests
+	requests := &n.server.core.limits.Memory.Requests
 	requests.Force("", requests.Limit*7/8)
 	if _, err := e.Campaign(t.Context(), large); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 		t.Fatal("without memory to hold the value while waiting: ", err)
@@ -238,16 +238,16 @@ func TestElectionErrors(t *testing.T) {
 		err  error
 		want string
 	}{
-		{errorOf(s.Proclaim(ctx, &epb.ProclaimRequest{})), `"leader" field must be provided`},
-		{errorOf(s.Resign(ctx, &epb.ResignRequest{})), `"leader" field must be provided`},
-		{errorOf(s.Proclaim(ctx, &epb.ProclaimRequest{Leader: former})), concurrency.ErrElectionNotLeader.Error()},
-		{errorOf(s.Leader(ctx, &epb.LeaderRequest{})), concurrency.ErrElectionNoLeader.Error()},
+		{errorOf(s.services.election.Proclaim(ctx, &epb.ProclaimRequest{})), `"leader" field must be provided`},
+		{errorOf(s.services.election.Resign(ctx, &epb.ResignRequest{})), `"leader" field must be provided`},
+		{errorOf(s.services.election.Proclaim(ctx, &epb.ProclaimRequest{Leader: former})), concurrency.ErrElectionNotLeader.Error()},
+		{errorOf(s.services.election.Leader(ctx, &epb.LeaderRequest{})), concurrency.ErrElectionNoLeader.Error()},
 	} {
 		if !errors.Is(x.err, status.Error(codes.Unknown, x.want)) {
 			t.Errorf("got %v, want %s", x.err, x.want)
 		}
 	}
-	if _, err := s.Resign(ctx, &epb.ResignRequest{Leader: former}); err != nil {
+	if _, err := s.services.election.Resign(ctx, &epb.ResignRequest{Leader: former}); err != nil {
 		t.Error("a former leader cannot resign: ", err)
 	}
 }

@@ -1,13 +1,11 @@
 package etcdapi
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -106,33 +104,9 @@ func (m *callMetrics) streamMethod(path string, clientStreams bool) method {
 	return m.method("server_stream", service, name)
 }
 
-// runCall runs a call, which must return an error with a gRPC status. It counts the call, and releases the memory for
-// its results.
-func (s *Server) runCall(ctx context.Context, of method, call func() error) error {
-	defer s.releaseCall(ctx)
-	series := of.series()
-	series.started.Inc()
-	start := time.Now()
-
-	err := s.checkOpen(ctx, of)
-	if err == nil {
-		err = call()
-	}
-	if err == nil {
-		series.succeeded.Inc()
-	} else {
-		s.calls.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
-		s.askToReconnect(ctx, err)
-	}
-	if series.seconds != nil {
-		series.seconds.Observe(time.Since(start).Seconds())
-	}
-	return err
-}
-
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	if !s.monitoring.Public {
-		_, err := s.caller(r.Context())
+		_, err := s.core.caller(r.Context())
 		if errors.Is(err, errs.AwaitingRestore) {
 			writeError(w, http.StatusServiceUnavailable, status.New(codes.Unavailable, err.Error()))
 			return

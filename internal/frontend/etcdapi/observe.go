@@ -17,23 +17,6 @@ import (
 
 const observerBytes = 8 << 10 // memory for the watcher and goroutines of Observe, in addition to its call
 
-// Leader returns the current leader of an election.
-func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
-	oldest, err := s.oldestKey(ctx, candidatesFor(r.Name))
-	if err != nil {
-		return nil, err
-	}
-	if len(oldest.Kvs) == 0 {
-		return nil, errNobodyElected
-	}
-	return &epb.LeaderResponse{Header: oldest.Header, Kv: oldest.Kvs[0]}, nil
-}
-
-// oldestKey reads the key that was created first, if the client has the right to read all candidates.
-func (s *Server) oldestKey(ctx context.Context, candidates record.Span) (*pb.RangeResponse, error) {
-	return s.Range(ctx, firstByCreation(candidates, pb.RangeRequest_ASCEND))
-}
-
 // firstByCreation returns a request for the first key when the candidates are sorted by create revision.
 func firstByCreation(candidates record.Span, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
 	return &pb.RangeRequest{
@@ -47,21 +30,21 @@ func firstByCreation(candidates record.Span, order pb.RangeRequest_SortOrder) *p
 
 // Observe streams the leaders of an election and the values that they proclaim. A client that falls too far behind
 // skips to the current value.
-func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
-	ctx, cancel := s.untilUnavailable(out.Context())
+func (s *electionService) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
+	ctx, cancel := s.core.untilUnavailable(out.Context())
 	defer cancel()
 	candidates := candidatesFor(r.Name)
-	c, err := s.reader(ctx, candidates)
+	c, err := s.core.reader(ctx, candidates)
 	if err != nil {
 		return err
 	}
-	if err := s.acceptWaitingStream(ctx, c.Principal(), observingStream); err != nil {
+	if err := s.core.memory.acceptWaitingStream(ctx, c.Principal(), observingStream); err != nil {
 		return err
 	}
-	if !s.acquireWatch(c.Principal(), observerBytes) {
+	if !s.core.memory.acquireWatch(c.Principal(), observerBytes) {
 		return errs.LimitStreamMemory.Reached()
 	}
-	defer s.releaseWatch(c.Principal(), observerBytes)
+	defer s.core.memory.releaseWatch(c.Principal(), observerBytes)
 	callOf(ctx).watches = true
 
 	ctx, stop := c.UntilRevoked(ctx, nil)
@@ -75,7 +58,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 	for ctx.Err() == nil {
 		err := s.observeLeader(ctx, candidates, send)
 		if errors.Is(err, errs.Overloaded) { // all observers read the next leader at the same time
-			s.releaseResults(ctx)
+			s.core.memory.releaseResults(ctx)
 			wait.Sleep(ctx, overloadPause)
 		} else if err != nil {
 			return err
@@ -86,8 +69,10 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 
 // observeLeader sends the values of the current leader, or of the next one if there is none. The leader is the oldest
 // key in candidates. observeLeader returns nil when that key is deleted, when changes are missed, or when ctx is done.
-func (s *Server) observeLeader(ctx context.Context, candidates record.Span, out func(*epb.LeaderResponse) error) error {
-	watcher, _, _, err := s.node.Subscribe(watch.Filter{Spans: []record.Span{candidates}}, false)
+func (s *electionService) observeLeader(
+	ctx context.Context, candidates record.Span, out func(*epb.LeaderResponse) error,
+) error {
+	watcher, _, _, err := s.core.node.Subscribe(watch.Filter{Spans: []record.Span{candidates}}, false)
 	if err != nil {
 		return err
 	}
@@ -99,17 +84,17 @@ func (s *Server) observeLeader(ctx context.Context, candidates record.Span, out 
 
 	leader := "" // its key; empty until there is one
 	after := oldest.Header.Revision
-	behind := s.newPin(ctx)
+	behind := s.core.memory.newPin(ctx)
 	defer behind.Release()
 	send := func(revision int64, e *mvccpb.KeyValue) error {
 		leader = string(e.Key)
 		behind.Begin()
-		return out(&epb.LeaderResponse{Header: s.header(revision), Kv: e})
+		return out(&epb.LeaderResponse{Header: s.core.header(revision), Kv: e})
 	}
 	if len(oldest.Kvs) > 0 {
 		err = send(after, oldest.Kvs[0])
 	}
-	s.releaseResults(ctx)
+	s.core.memory.releaseResults(ctx)
 
 	for err == nil {
 		var batch [1]watch.Message

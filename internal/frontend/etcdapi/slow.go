@@ -16,7 +16,7 @@ import (
 
 // logIfSlow logs a slow unary call, unless it waits by design. resp is nil after an error.
 func (s *Server) logIfSlow(ctx context.Context, req, resp any, took time.Duration) {
-	if !s.limits.SlowLog.IsSlow(took) {
+	if !s.core.limits.SlowLog.IsSlow(took) {
 		return
 	}
 	switch req.(type) {
@@ -32,7 +32,7 @@ func (s *Server) logIfSlow(ctx context.Context, req, resp any, took time.Duratio
 	case proto.Message:
 		slow.Bytes = proto.Size(r)
 	}
-	s.limits.SlowLog.Write(slow)
+	s.core.limits.SlowLog.Write(slow)
 }
 
 // firstKeys returns the key or range of a request. For a transaction, it is that of the first comparison or operation.

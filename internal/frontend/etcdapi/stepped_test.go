@@ -25,12 +25,12 @@ type steppedWatch struct {
 }
 
 func (n *testNode) steppedWatch(ctx context.Context, t *testing.T) *steppedWatch {
-	c, err := n.server.caller(ctx)
+	c, err := n.server.core.caller(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := &steppedWatch{t: t, call: ctx}
-	w.watchStream = n.server.newWatchStream(c, w)
+	w.watchStream = n.server.services.watch.newWatchStream(c, w)
 	return w
 }
 
@@ -197,7 +197,7 @@ func TestReplayFragments(t *testing.T) {
 // A client may accept no larger messages than the member does, so a lower limit for requests also applies to fragments.
 func TestFragmentsFollowRequestLimit(t *testing.T) {
 	n := serve(t)
-	n.server.limits.Etcd.RequestBytes = 100 << 10
+	n.server.core.limits.Etcd.RequestBytes = 100 << 10
 	value := make([]byte, 400<<10)
 	n.Apply(txnCommand(kv.TxnOp{Op: kv.OpPut, Key: "a", Value: value}, kv.TxnOp{Op: kv.OpPut, Key: "b", Value: value}))
 	w := n.steppedWatch(directCall(t), t)
@@ -226,7 +226,7 @@ func TestEndedWatchesAreReleased(t *testing.T) {
 	n := serve(t)
 	ctx, leave := context.WithCancel(directCall(t))
 	defer leave()
-	w, memory := n.steppedWatch(ctx, t), &n.server.limits.Memory.Streams
+	w, memory := n.steppedWatch(ctx, t), &n.server.core.limits.Memory.Streams
 	tooMany := fmt.Sprintf("canceled 0 %q", rpctypes.ErrGRPCRequestTooManyRequests)
 	n.put(t, "a", "2", "a", "3")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
@@ -260,7 +260,7 @@ func TestWatchEndsWithMember(t *testing.T) {
 		w.open(options)
 		n.Hub.Close()
 		w.want("0@1 created")
-		if err := n.server.fail(w.ctx, context.Cause(w.ctx)); !errors.Is(err, rpctypes.ErrGRPCStopped) {
+		if err := n.server.core.fail(w.ctx, context.Cause(w.ctx)); !errors.Is(err, rpctypes.ErrGRPCStopped) {
 			t.Errorf("%s: %v", options, err)
 		}
 	}

@@ -43,7 +43,7 @@ func TestProgressIsNotAheadOfEvents(t *testing.T) {
 func TestIdleProgress(t *testing.T) {
 	n := newTestNode()
 	n.start(t)
-	n.server.progressEvery = 5 * time.Millisecond
+	n.server.services.watch.progressEvery = 5 * time.Millisecond
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 5, ProgressNotify: true})
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true})
@@ -57,7 +57,7 @@ func TestIdleProgress(t *testing.T) {
 func TestIdleProgressAtFirstRevision(t *testing.T) {
 	n := newTestNode()
 	n.start(t)
-	n.server.progressEvery = 5 * time.Millisecond
+	n.server.services.watch.progressEvery = 5 * time.Millisecond
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 3, ProgressNotify: true})
 	w.want("0@1 created")
@@ -168,14 +168,14 @@ func TestFutureWatchSurvivesCompaction(t *testing.T) {
 	for _, op := range []kv.Op{kv.OpCompact, kv.OpDropHistory, kv.OpEraseHistory, kv.OpBumpRevision} {
 		n := serve(t)
 		for range maxReplays { // the watch must not depend on a timely replay
-			n.server.replays <- struct{}{}
+			n.server.services.watch.replays <- struct{}{}
 		}
 		w := n.watch(t)
 		w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 3})
 		w.want("0@1 created")
 		n.Apply(other, other, other, other, kv.Command{Op: op, Revision: 9})
 		for range maxReplays {
-			<-n.server.replays
+			<-n.server.services.watch.replays
 		}
 		n.put(t, "a", "new")
 		w.want(fmt.Sprintf("0@%d put a=new:%[1]d", n.Changes().Revision()))

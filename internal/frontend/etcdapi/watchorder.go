@@ -42,7 +42,7 @@ func (ws *watchStream) sendReady() {
 	ws.mu.Lock()
 	if hasFallenBehind(ws.peekReady(), ws.settled()) {
 		ws.mu.Unlock()
-		slot = ws.s.watchSlots.acquire(ws.ctx)
+		slot = ws.service.watchSlots.acquire(ws.ctx)
 		defer slot.release()
 		ws.mu.Lock()
 	}

@@ -29,7 +29,8 @@ func (ws *watchStream) sendAway(why error) bool {
 	}
 	ctx, cancel := context.WithTimeout(ws.ctx, time.Second)
 	defer cancel()
-	h, err := ws.s.node.History(ctx, frontend.ReadOptions{Consistency: frontend.Stale, ShowHidden: true}) // for ForEtcd
+	o := frontend.ReadOptions{Consistency: frontend.Stale, ShowHidden: true} // for ForEtcd
+	h, err := ws.core.node.History(ctx, o)
 	if err != nil {
 		return true // this member cannot serve the watches either
 	}
@@ -42,7 +43,7 @@ func (ws *watchStream) sendAway(why error) bool {
 		}
 	}
 	for _, w := range ws.mu.watches {
-		ws.s.sentAway.add(ws.identify(w), ws.s.node)
+		ws.service.sentAway.add(ws.identify(w), ws.core.node)
 	}
 	return true
 }
@@ -77,7 +78,8 @@ func (s *sentAway) add(watch uint64, node Node) {
 	defer s.mu.Unlock()
 	if s.mu.watches == nil {
 		s.mu.watches = map[uint64]bool{}
-		s.forgetLater(node, false)
+		const wasAvailable = false // the member has just ended a watch
+		s.forgetLater(node, wasAvailable)
 	}
 	if len(s.mu.watches) < maxSentAway {
 		s.mu.watches[watch] = true
@@ -94,8 +96,9 @@ func (s *sentAway) has(watch uint64) bool {
 func (s *sentAway) forgetLater(node Node, wasAvailable bool) {
 	time.AfterFunc(sentAwayFor, func() {
 		_, why := node.Unavailable()
-		if why != nil || !wasAvailable {
-			s.forgetLater(node, why == nil)
+		isAvailable := why == nil
+		if !isAvailable || !wasAvailable {
+			s.forgetLater(node, isAvailable)
 			return
 		}
 		s.mu.Lock()

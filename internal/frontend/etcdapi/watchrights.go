@@ -18,9 +18,9 @@ import (
 // take the end of a stream for an outage: they retry with the same login forever, or give up all of its watches.
 
 // refusedWatch returns the response to a request for a watch that is not created.
-func (s *Server) refusedWatch(revision int64, why error) *pb.WatchResponse {
+func (s *watchService) refusedWatch(revision int64, why error) *pb.WatchResponse {
 	return &pb.WatchResponse{
-		Header:       s.header(revision),
+		Header:       s.core.header(revision),
 		WatchId:      noWatch,
 		Created:      true,
 		Canceled:     true,
@@ -33,7 +33,7 @@ const maxRefusals = 16
 
 // refuseAllWatches serves the gRPC stream of a client that cannot be identified, until other such calls evict it (see
 // addUnidentified), or it has sent maxRefusals requests. The client does not learn the revision.
-func (s *Server) refuseAllWatches(stream grpc.ServerStream, why error) error {
+func (s *watchService) refuseAllWatches(stream grpc.ServerStream, why error) error {
 	for range maxRefusals {
 		var r pb.WatchRequest
 		err := stream.RecvMsg(&r)
@@ -57,11 +57,11 @@ func (ws *watchStream) checkRead(span record.Span) error {
 		return err
 	}
 	for {
-		_, err := ws.s.reader(ws.ctx, span)
+		_, err := ws.core.reader(ws.ctx, span)
 		if err == nil || errors.Is(err, errs.Forbidden) || errors.Is(err, errs.Unauthenticated) {
 			return err
 		}
-		if _, outage := ws.s.node.Unavailable(); outage != nil && !ws.c.MayRead(span) {
+		if _, outage := ws.core.node.Unavailable(); outage != nil && !ws.c.MayRead(span) {
 			return ws.c.MissingRightToRead(span)
 		}
 		if err := wait.Sleep(ws.ctx, overloadPause); err != nil {
@@ -75,8 +75,8 @@ func (ws *watchStream) checkRead(span record.Span) error {
 func (ws *watchStream) endIfForbidden(w *oneWatch, rights *kv.Rights) bool {
 	forbidden := !rights.AllowsReading(w.filter.Spans)
 	if forbidden {
-		ws.s.logIfDenied(ws.ctx, ws.c.MissingRightToRead(w.filter.Spans...))
-		ws.end(w, &pb.WatchResponse{Header: ws.s.header(0), CancelReason: rpctypes.ErrGRPCPermissionDenied.Error()})
+		ws.core.logIfDenied(ws.ctx, ws.c.MissingRightToRead(w.filter.Spans...))
+		ws.end(w, &pb.WatchResponse{Header: ws.core.header(0), CancelReason: rpctypes.ErrGRPCPermissionDenied.Error()})
 	}
 	return forbidden
 }

@@ -16,7 +16,7 @@ func TestOnlyLaggingStreamsWaitForSlot(t *testing.T) {
 		w := n.openAll(t, "a")
 		n.Apply(putAll(strings.Repeat("a", puts))...)
 		synctest.Test(t, func(t *testing.T) {
-			n.server.watchSlots = make(watchSlots) // it has no slots
+			n.server.services.watch.watchSlots = make(watchSlots) // it has no slots
 			w.ctx = t.Context()
 			start := time.Now()
 			events := strings.Count(w.drain(), "put")
@@ -34,7 +34,7 @@ func TestEventsWaitForOneSlot(t *testing.T) {
 	burst := putAll(strings.Repeat("a", maxWatchLag+1))
 	n.Apply(burst...)
 	synctest.Test(t, func(t *testing.T) {
-		n.server.watchSlots = make(watchSlots) // it has no slots
+		n.server.services.watch.watchSlots = make(watchSlots) // it has no slots
 		w.ctx = t.Context()
 		start := time.Now()
 		go func() {
@@ -92,13 +92,13 @@ func TestHowLongStreamKeepsSlot(t *testing.T) {
 		w.out = slowSender{w, delay}
 		n.Apply(putAll(strings.Repeat("a", maxWatchLag+1))...)
 		synctest.Test(t, func(t *testing.T) {
-			n.server.watchSlots = make(watchSlots, 1)
+			n.server.services.watch.watchSlots = make(watchSlots, 1)
 			w.ctx = t.Context()
 			start := time.Now()
 			var sender sync.WaitGroup
 			sender.Go(w.sendReady)
 			synctest.Wait()
-			n.server.watchSlots.acquire(t.Context()).release()
+			n.server.services.watch.watchSlots.acquire(t.Context()).release()
 			if waited := time.Since(start); waited != want {
 				t.Errorf("with %v per message, the next stream waited for %v, want %v", delay, waited, want)
 			}
