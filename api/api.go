@@ -113,6 +113,9 @@ type Status struct {
 
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
 	Upgrade  string   `json:"upgrade,omitempty"`  // which members hold Level back, why, and what to do
+
+	// PeerTLSProblems is the number of Problems that are TLS errors between members, for which a peer may be at fault.
+	PeerTLSProblems int `json:"peer_tls_problems,omitempty"`
 }
 
 // HistoryStatus describes how far back undo reaches without a backup.

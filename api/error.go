@@ -24,6 +24,8 @@ type Error struct {
 	CurrentRevision int64   `json:"current_revision,omitempty"` // of the key, with CodePreconditionFailed
 	Leader          uint64  `json:"leader,omitempty"`           // as far as the responding member knows
 
+	// Reason narrows down Code. Most errors have none.
+	Reason Reason `json:"reason,omitempty"`
 	// CompactRevision is set with CodeRevisionCompacted: changes up to it are no longer available.
 	CompactRevision int64 `json:"compact_revision,omitempty"`
 	// Line of an import that stopped it, from 1, and the result of the lines before it.
@@ -48,6 +50,16 @@ func (e *Error) Error() string {
 
 // Unwrap returns the code, so that errors.Is(err, api.CodeKeyNotFound) works.
 func (e *Error) Unwrap() error { return e.Code }
+
+// Reason tells apart errors that have the same Code, but need different advice.
+type Reason string
+
+// The reasons. Later versions may add more.
+const (
+	ReasonPeerTLS       Reason = "peer_tls"        // with CodeMemberSilent: the member is running, but TLS has failed
+	ReasonTooManyWrites Reason = "too_many_writes" // with CodeTooLarge: an apply needs more than one transaction
+	ReasonOnlyTLS       Reason = "only_tls"        // set by package client if the response was OnlyTLS
+)
 
 // Outcome states what happened to a request that failed.
 type Outcome string

@@ -134,6 +134,9 @@ func (r *request) readError(resp *http.Response, body io.Reader) error {
 	if resp.StatusCode >= http.StatusInternalServerError {
 		e.Outcome = api.OutcomeUnknown
 	}
+	if bytes.HasPrefix(text, []byte(api.OnlyTLS)) {
+		e.Reason = api.ReasonOnlyTLS
+	}
 	return &e
 }
 

@@ -202,8 +202,8 @@ func (m *match) send(o client.ApplyOptions, sent io.Writer) (api.Applied, error)
 		backupsource.PrintNotes(m.call.Command, m.source.Notes)
 	default: // the member has not needed the rest
 	}
-	if e, is := errors.AsType[*client.Error](err); is && !m.canRestore {
-		e.Hint = strings.TrimSuffix(e.Hint, undo.RestoreHint) // a member cannot know what kind of source it has received
+	if e, is := errors.AsType[*client.Error](err); is && e.Reason == api.ReasonTooManyWrites && !m.canRestore {
+		e.Hint = undo.SubfoldersHint // a member cannot know what kind of source it has received
 	}
 	return done, err
 }

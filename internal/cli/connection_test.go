@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"pontoon/api"
 	"pontoon/internal/testing/fakemember"
 )
 
@@ -51,5 +52,16 @@ func TestWatchLogsInAgain(t *testing.T) {
 	code, _, stderr := runCommand(t, "watch", "--user", "name:password", "--endpoints", member.URL)
 	if code != 1 || logins.Load() != 2 || !strings.Contains(stderr, "wrong user name or password") {
 		t.Errorf("exit code %d after %d logins, want 1 after the second has failed:\n%s", code, logins.Load(), stderr)
+	}
+}
+
+func TestPlainRequestToTLSPort(t *testing.T) {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, api.OnlyTLS, http.StatusBadRequest)
+	}))
+	defer member.Close()
+	const want = "pontoon: the members require TLS; use the --secret-file"
+	if _, _, stderr := runCommand(t, "get", "k", "--endpoints", member.URL); !strings.HasPrefix(stderr, want) {
+		t.Errorf("stderr is %q, want the prefix %q", stderr, want)
 	}
 }

@@ -284,6 +284,7 @@ func Find(err error) api.Error {
 	}
 	response := d.response
 	response.Detail = err.Error()
+	response.Reason = ReasonOf(err)
 	return response
 }
 

@@ -2,6 +2,7 @@ package logging
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -70,6 +71,20 @@ func Failures(log *zap.Logger) []string {
 	return failing
 }
 
+// CountFailures returns the number of tasks that are failing with an error that wraps target.
+func CountFailures(log *zap.Logger, target error) (n int) {
+	all := failuresOf(log)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+
+	for _, s := range all.mu.streaks {
+		if s.counts() && errors.Is(s.err, target) {
+			n++
+		}
+	}
+	return n
+}
+
 // TrackFailures returns a logger that stores the failures of tasks, and shares them with the loggers that With, Sampled
 // and RateLimited derive from it. Any other logger treats each failure as the first one.
 func TrackFailures(log *zap.Logger) *zap.Logger {
@@ -121,7 +136,7 @@ func (all *failureSet) add(t Task, err error) (isNew bool) {
 		before = streak{}
 	}
 	now := time.Now()
-	s := streak{task: t, first: cmp.Or(before.first, now), last: now, cause: err.Error()}
+	s := streak{task: t, first: cmp.Or(before.first, now), last: now, err: err, cause: err.Error()}
 	all.mu.streaks[t.Name] = s
 	return s.counts() && (!before.counts() || before.cause != s.cause)
 }
@@ -140,7 +155,8 @@ func (all *failureSet) remove(t Task) (wasFailing bool) {
 type streak struct {
 	task        Task
 	first, last time.Time
-	cause       string // the error of the last attempt
+	err         error  // of the last attempt
+	cause       string // the text of err
 }
 
 // counts reports whether the task is considered to be failing.

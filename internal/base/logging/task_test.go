@@ -108,3 +108,14 @@ func TestMonitorDropped(t *testing.T) {
 		}
 	})
 }
+
+func TestCountFailures(t *testing.T) {
+	log := TrackFailures(zap.NewNop())
+	target := errors.New("target")
+	Task{Name: "wraps"}.Report(log, errors.Join(errors.New("other"), target))
+	Task{Name: "only has the text"}.Report(log, errors.New("target"))
+	Task{Name: "within its grace", Grace: time.Hour}.Report(log, target)
+	if got := CountFailures(log, target); got != 1 {
+		t.Errorf("CountFailures returned %d, want 1", got)
+	}
+}

@@ -101,7 +101,7 @@ func (c *Call) RunConnected(run func(*Call) error) error {
 	c.SetContext(ctx)
 	c.giveUp = giveUp
 	if err := c.connect(); err != nil {
-		return errors.New(strings.TrimPrefix(err.Error(), "pontoon client: "))
+		return err
 	}
 
 	var err error

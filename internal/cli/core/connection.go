@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -43,7 +44,7 @@ func (c *Call) connect() (err error) {
 	c.retryNotice.Interval = time.Minute
 	c.Options.OnRetry = c.handleRetry
 	c.Client, err = client.New(*c.Options)
-	return err
+	return cmp.Or(errors.Unwrap(err), err) // without the name of package client
 }
 
 // Endpoints returns the addresses that the command tries.

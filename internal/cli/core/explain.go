@@ -80,7 +80,7 @@ func textAndHint(e *client.Error) (text, hint string) {
 	case e.Code == api.CodeUnauthenticated && !strings.Contains(hint, "--"), // the member has not named the flags to use
 		strings.Contains(e.Detail, "unknown authority"):
 		hint = access
-	case strings.Contains(e.Detail, "https only"):
+	case e.Reason == api.ReasonOnlyTLS:
 		text = "the members require TLS"
 		hint = access
 	}

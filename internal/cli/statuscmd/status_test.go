@@ -216,7 +216,9 @@ func TestStatusWithTLSError(t *testing.T) {
 		s := healthySurvey()
 		s.stop(3)
 		s[2].failure.Detail = "no response from " + cause
+		s[2].failure.Reason = api.ReasonPeerTLS
 		s[1].status.Problems = []string{"cannot connect to a peer (" + cause + ")"}
+		s[1].status.PeerTLSProblems = 1
 		x.change(s)
 		code, stdout, _ := runStatus(t, serveFixedSurvey(t, s, true))
 		if code != 3 || !strings.Contains(stdout, x.want+"\n") || !strings.Contains(stdout, identity.PeerTLSHint) {

@@ -10,7 +10,6 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/base/identity"
 	"pontoon/internal/cli/display"
 )
 
@@ -30,7 +29,7 @@ func (m memberState) up() bool { return m.failure == nil }
 
 // hasTLSError reports whether the member is running, but has not responded because of a TLS error.
 func (m memberState) hasTLSError() bool {
-	return !m.up() && strings.Contains(m.failure.Detail, identity.TLSError)
+	return !m.up() && m.failure.Reason == api.ReasonPeerTLS
 }
 
 func (s survey) members() (all []api.Member) {
@@ -205,9 +204,12 @@ func (s survey) voters() (n int) {
 // error, TLS errors that the others report are ignored, because the unreachable member is probably at fault.
 func (s survey) withProblems() (names []string) {
 	isExplained := slices.ContainsFunc(s, memberState.hasTLSError)
-	isOwn := func(problem string) bool { return !isExplained || !strings.Contains(problem, identity.TLSError) }
 	for _, status := range s.statuses() {
-		if slices.ContainsFunc(status.Problems, isOwn) {
+		own := len(status.Problems)
+		if isExplained {
+			own -= status.PeerTLSProblems
+		}
+		if own > 0 {
 			names = append(names, s.name(status.ID))
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kv"
@@ -231,11 +232,11 @@ func (m *Match) describeChange(h history.History, key string, revision, since in
 	return fmt.Sprintf("%s was changed at revision %d, after revision %d", errs.Quote(key), revision, since)
 }
 
-// RestoreHint ends the hint for a change that is too large. A client removes it if restore cannot read its source.
-const RestoreHint = ", or load the file with pontoon restore, which is not atomic"
+// SubfoldersHint is the hint for api.ReasonTooManyWrites if restore cannot read the source. Only a client knows that.
+const SubfoldersHint = "apply the subfolders one at a time"
 
 // FewerKeysHint is the hint for a change that may be too large because of its deletes. It needs no room in the store.
-const FewerKeysHint = "apply the subfolders one at a time, or first delete the unwanted keys with pontoon del --prefix"
+const FewerKeysHint = SubfoldersHint + ", or first delete the unwanted keys with pontoon del --prefix"
 
 // txnSize is the size of a transaction in bytes.
 type txnSize int64
@@ -261,7 +262,11 @@ func (m *Match) count(size *txnSize, v *Version) error {
 		if !v.Exists { // a restore deletes nothing
 			return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: FewerKeysHint}
 		}
-		return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: "apply the subfolders one at a time" + RestoreHint}
+		return &errs.Error{
+			Err:    errs.WithReason(errs.TooLarge, api.ReasonTooManyWrites),
+			Detail: detail,
+			Hint:   SubfoldersHint + ", or load the file with pontoon restore, which is not atomic",
+		}
 	}
 	return nil
 }

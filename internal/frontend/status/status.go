@@ -25,6 +25,7 @@ import (
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
 	"pontoon/internal/base/wait"
@@ -256,6 +257,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 
 		AwaitingRestore:     awaitsRestore,
 		PeerPortUnprotected: r.peerPortUnprotected(),
+		PeerTLSProblems:     logging.CountFailures(r.o.Log, errs.PeerTLS),
 	}
 }
 
