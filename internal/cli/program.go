@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/host"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/frontend/backup"
@@ -41,6 +42,7 @@ func (p Program) versionWithCommit(commit string) string {
 func (p Program) Run(args []string) int {
 	build.Version = p.Version
 	if command := Command(args); command != nil {
+		host.PostponeFirstCollection()
 		return Main(SignalContext(p.Exit), p.versionWithCommit(build.GetRevision()), command, os.Stdout, os.Stderr)
 	}
 
