@@ -70,10 +70,11 @@ func (u *undoRequest) savePlan(q url.Values) (*backup.Source, error) {
 	download := func(ctx context.Context, w io.Writer) error {
 		return u.call.Do(ctx, http.MethodGet, "/v1/undo?"+q.Encode(), nil, w)
 	}
-	if _, err := backup.Save(u.call.Context(), f, f, name, backup.Content{Write: download}); err != nil {
+	end, err := backup.Save(u.call.Context(), f, f, name, backup.Content{Write: download, NeedKeys: true})
+	if err != nil {
 		return nil, err
 	}
-	source, err := backup.Opener{}.File(u.call.Context(), name)
+	source, err := backup.OpenSaved(name, end)
 	if err != nil {
 		return nil, errors.Join(err, os.Remove(name))
 	}
