@@ -58,7 +58,8 @@ func setCondition(o *client.ApplyOptions, value string) error {
 	}
 	revision, err := strconv.ParseInt(value, 10, 64)
 	if err != nil || revision < 1 {
-		return core.Exit(2, fmt.Sprintf("--if-revision must be at least 1, or the last word of pontoon diff, not %q", value))
+		return core.Exit(2, fmt.Sprintf("--if-revision must be at least 1, or the last word of pontoon diff, not %q",
+			value))
 	}
 	o.IfRevision = revision
 	return nil

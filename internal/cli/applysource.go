@@ -53,7 +53,8 @@ func addMatchFlags(c *cobra.Command) *matchFlags {
 	c.Flags().BoolVar(&f.options.Delete, "delete", false, "also delete the keys that the source lacks, unless they have a lease")
 	c.Flags().BoolVar(&f.noGit, "no-git", false, "read all files of a Git checkout as they are, including ignored ones")
 	c.Flags().BoolVar(&f.trim, trimFlag, false, "leave out the final line break of one-line values; to keep it, add =false")
-	c.Flags().StringVar(&f.backup.Identity, "identity", "", "decrypt a backup with the private key in `FILE`, from age-keygen")
+	c.Flags().StringVar(&f.backup.Identity, "identity", "",
+		"decrypt a backup with the private key in `FILE`, from age-keygen")
 	c.Flags().BoolVar(&f.options.AllowAnonymous, "allow-anonymous", false,
 		"accept an export from a cluster that required authentication, even if this one does not")
 	return f

@@ -32,7 +32,8 @@ type Flags struct {
 // AddFlags adds the flags that select and decrypt a backup to c.
 func AddFlags(c *cobra.Command) *Flags {
 	f := &Flags{}
-	c.Flags().StringVar(&f.Identity, "identity", "", "decrypt the backup with the private key in `FILE`, from age-keygen")
+	c.Flags().StringVar(&f.Identity, "identity", "",
+		"decrypt the backup with the private key in `FILE`, from age-keygen")
 	c.Flags().StringVar(&f.Cluster, "cluster", "", "in a directory, use only the backups of the cluster with this `ID`")
 	c.Flags().BoolVar(&f.IgnoreSignature, "ignore-signature", false,
 		"in a directory, also accept backups that are not signed with the cluster secret and could be forged")

@@ -147,8 +147,8 @@ func (c *Call) OutlastsOutages() bool {
 	return c.policy.OutlastsOutages && !c.Flags().Changed(c.policy.WaitFlag)
 }
 
-// KeepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in the
-// meantime.
+// KeepTrying logs in and calls work. It starts over while the cluster is unavailable, and returns nil if ctx ends in
+// the meantime.
 func (c *Call) KeepTrying(ctx context.Context, work func() error) error {
 	for {
 		err := c.logIn(ctx)

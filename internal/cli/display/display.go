@@ -1,5 +1,5 @@
-// Package display formats keys, values, names and times for the output of commands. Text from a cluster must not be able
-// to control a terminal, or to pass for other text.
+// Package display formats keys, values, names and times for the output of commands. Text from a cluster must not be
+// able to control a terminal, or to pass for other text.
 package display
 
 import (

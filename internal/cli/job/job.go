@@ -155,7 +155,8 @@ func (j *job) wait() error {
 				return j.err
 			}
 		case <-slow: // standard error may be blocked, but this loop must not be
-			go j.call.Warn("waiting for the child processes of %s; a second Ctrl-C or SIGTERM kills them", j.cmd.Args[0])
+			go j.call.Warn("waiting for the child processes of %s; a second Ctrl-C or SIGTERM kills them",
+				j.cmd.Args[0])
 		}
 	}
 }

@@ -34,7 +34,8 @@ func TestLockWait(t *testing.T) {
 		"0":   "taken by \"anna\"\n",
 		"1ms": "taken by \"anna\"; waiting\npontoon: could not acquire the lock within 1ms\n",
 	} {
-		code, _, stderr := clitest.Execute(t.Context(), LockCommand(), "l", "--endpoints", member.URL, "--ttl=2d", "--wait", wait, "--", "true")
+		code, _, stderr := clitest.Execute(t.Context(), LockCommand(), "l", "--endpoints", member.URL, "--ttl=2d",
+			"--wait", wait, "--", "true")
 		if code != 4 || !strings.HasSuffix(stderr, want) {
 			t.Errorf("--wait %s: exit code %d, %q", wait, code, stderr)
 		}
@@ -53,7 +54,8 @@ func TestLockLostBeforeRenewal(t *testing.T) {
 	}))
 	defer member.Close()
 	for _, script := range []string{"exit 0", "exit 4"} {
-		code, _, stderr := clitest.Execute(t.Context(), LockCommand(), "l", "--endpoints", member.URL, "--ttl=1h", "--", "sh", "-c", script)
+		code, _, stderr := clitest.Execute(t.Context(), LockCommand(), "l", "--endpoints", member.URL, "--ttl=1h", "--",
+			"sh", "-c", script)
 		if code != 1 || !strings.Contains(stderr, "lost the lock") {
 			t.Errorf("%s: exit code %d, %q; want 1 and a message about the lost lock", script, code, stderr)
 		}

@@ -88,7 +88,8 @@ func (r *registration) runRegistered() error {
 	end()
 	registering.Wait()
 	if invalid != nil {
-		return core.Exit(1, fmt.Sprintf("cannot register the key, and terminated %s: %v", r.call.Program[0], core.Explain(invalid, nil)))
+		return core.Exit(1, fmt.Sprintf("cannot register the key, and terminated %s: %v",
+			r.call.Program[0], core.Explain(invalid, nil)))
 	}
 	return SameExitCode(err)
 }

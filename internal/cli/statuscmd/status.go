@@ -249,7 +249,8 @@ func (s survey) describeUndo(now time.Time) string {
 	latest := s.mostAdvanced()
 	since := latest.History.Since
 	if !since.IsZero() {
-		text = fmt.Sprintf("every change since %s (%s)", display.Time(usableForUndo(since), now), display.Roughly(now.Sub(since)))
+		text = fmt.Sprintf("every change since %s (%s)",
+			display.Time(usableForUndo(since), now), display.Roughly(now.Sub(since)))
 	} else if latest.Revision == firstRevision {
 		text = "nothing to undo yet"
 	}
@@ -279,7 +280,8 @@ func (s survey) describeBackups(now time.Time) string {
 	keys := display.CountKeys(latest.Keys)
 	age := now.Sub(latest.Time)
 	if age < -time.Minute {
-		return fmt.Sprintf("the latest is dated %s in the future, with %s; check the clocks", display.Roughly(-age), keys)
+		return fmt.Sprintf("the latest is dated %s in the future, with %s; check the clocks",
+			display.Roughly(-age), keys)
 	}
 	return fmt.Sprintf("the latest was written %s ago, with %s", display.Roughly(age), keys)
 }

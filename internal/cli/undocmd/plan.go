@@ -88,7 +88,8 @@ func showPlan(c *core.Call, f *planFlags, p *api.Plan, title string) error {
 	if !showsValues(c, f) {
 		p.Values = nil
 	}
-	text := cluster + "\n" + title + "\n" + formatPlan(p, f.detail()) + formatDifferences(p, f.detail()) + formatWarnings(p)
+	text := cluster + "\n" + title + "\n" + formatPlan(p, f.detail()) + formatDifferences(p, f.detail()) +
+		formatWarnings(p)
 	if f.dryRun {
 		return c.Output(p, text)
 	}
@@ -139,7 +140,8 @@ func formatPlan(p *api.Plan, d detail) string {
 	}
 	var b strings.Builder
 	for _, g := range groups {
-		line := fmt.Sprintf("  %-*s  %*s  %s", actionWidth, g.action, countWidth, display.CountKeys(g.Count), g.summary(d))
+		line := fmt.Sprintf("  %-*s  %*s  %s",
+			actionWidth, g.action, countWidth, display.CountKeys(g.Count), g.summary(d))
 		fmt.Fprintln(&b, strings.TrimRight(line, " "))
 		if d == complete {
 			b.WriteString(g.keyLines())

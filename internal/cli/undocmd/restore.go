@@ -80,7 +80,8 @@ that the locks of the lost cluster have expired. --timeout does not count that w
 			return core.Exit(2, "--delete requires --prefix P or --match PATTERN; "+matchAll+" selects all keys")
 		}
 		if backupsource.IsSavedPlan(c.Arguments[0]) && (f.delete || !f.selectsKeys()) {
-			return core.Exit(2, "this file has only the keys of one undo; to finish the undo, use "+matchAll+" without --delete")
+			return core.Exit(2,
+				"this file has only the keys of one undo; to finish the undo, use "+matchAll+" without --delete")
 		}
 		isAwaited := askIfAwaited(c)
 		from.RestoresInto = func(cluster uint64) (bool, error) { return isCluster(c, cluster, isAwaited) }
@@ -175,7 +176,8 @@ func (r *restore) run() error {
 			return err
 		}
 		if !maps.Equal(now, writes) {
-			return core.Exit(4, "a key has changed since the plan was made; nothing was restored\nstop the clients, then retry")
+			return core.Exit(4,
+				"a key has changed since the plan was made; nothing was restored\nstop the clients, then retry")
 		}
 	}
 	return r.writeAll()
@@ -218,8 +220,8 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 
 	p.Plan.Values = nil // they are only digests
 	if len(current) > 0 {
-		p.Plan.Warnings = []string{"The backup lacks " + display.CountKeys(len(current)) + " of this cluster, which will stay; " +
-			"to delete such keys, use --prefix P --delete."}
+		p.Plan.Warnings = []string{"The backup lacks " + display.CountKeys(len(current)) +
+			" of this cluster, which will stay; to delete such keys, use --prefix P --delete."}
 	}
 	return p.Plan, writes, r.title(tokens), err
 }
@@ -322,7 +324,8 @@ func unfinished(err, stopped error, nextStep string) error {
 	e, _ := errors.AsType[*client.Error](err)
 	begun := e != nil && e.Outcome == api.OutcomeUnknown
 	if begun {
-		e.Outcome = api.OutcomeApplied // so that Explain does not warn about an unknown outcome: a restore can be repeated
+		// A restore can be repeated, so Explain must not warn about an unknown outcome.
+		e.Outcome = api.OutcomeApplied
 	}
 	err = core.Explain(err, stopped)
 	if !begun {

@@ -48,7 +48,8 @@ func explainWait(c *core.Call) *time.Timer {
 // openCluster restores the backup into a closed cluster. No client has written anything, so there is nothing to confirm.
 func (r *restore) openCluster() error {
 	if r.flags.dryRun {
-		return r.call.Report(r.source.End, restoreTitle(r.source)+": the cluster is waiting for a restore, and would open with it\n")
+		return r.call.Report(r.source.End,
+			restoreTitle(r.source)+": the cluster is waiting for a restore, and would open with it\n")
 	}
 	defer explainWait(r.call).Stop()
 	return r.writeAll()

@@ -46,8 +46,9 @@ func checkSelection(f *planFlags, s *backup.Source) error {
 		return nil
 	})
 	if i := slices.Index(found, false); err == nil && i >= 0 {
-		return core.Exit(2, fmt.Sprintf("nothing was changed: %s has no key without a lease for %q, so --delete would delete all "+
-			"such keys\ncheck the file and the selection; to delete keys, use pontoon del", s.Name, names[i]))
+		return core.Exit(2,
+			fmt.Sprintf("nothing was changed: %s has no key without a lease for %q, so --delete would delete all "+
+				"such keys\ncheck the file and the selection; to delete keys, use pontoon del", s.Name, names[i]))
 	}
 	return err
 }

@@ -20,7 +20,8 @@ func reportTokens(c *core.Call, t *api.RestoredTokens) error {
 	switch {
 	case t.Skipped != "":
 		c.PrintErrf("tokens NOT restored: %s\n%s\n", display.QuoteNames(t.Names), t.Skipped)
-		c.PrintErrf("restoring them makes their old secrets valid again; if none has leaked, add --tokens, and %s\n", core.AsAdmin)
+		c.PrintErrf("restoring them makes their old secrets valid again; if none has leaked, add --tokens, and %s\n",
+			core.AsAdmin)
 		return errors.New("only the keys were restored")
 	case len(t.Names) > 0:
 		c.PrintErrf("tokens restored: %s\nwarning: later revocations, new secrets and changes to rights or quotas "+

@@ -44,7 +44,8 @@ const (
 func (u *undoRequest) saveAndApply(p *api.Plan, q url.Values) (api.Imported, error) {
 	source, err := u.savePlan(q)
 	if err != nil {
-		u.call.PrintErrf("Nothing was changed, because the old values could not be saved in %s (%s).\n", os.TempDir(), core.TempDirVariable)
+		u.call.PrintErrf("Nothing was changed, because the old values could not be saved in %s (%s).\n",
+			os.TempDir(), core.TempDirVariable)
 		return api.Imported{}, err
 	}
 	defer source.Close()
@@ -127,12 +128,14 @@ func (u *undoRequest) applySaved(p *api.Plan, lines *selectedLines) (api.Importe
 	changed := int(b.done.Put + b.done.Deleted)
 	command := u.finishCommand(lines.source)
 	if failed, is := errors.AsType[*core.ExitError](core.Explain(err, context.Cause(u.call.Context()))); is {
-		failed.Text += fmt.Sprintf("\nthe undo stopped after at least %s; to finish it, run: %s", display.CountKeys(changed), command)
+		failed.Text += fmt.Sprintf("\nthe undo stopped after at least %s; to finish it, run: %s",
+			display.CountKeys(changed), command)
 		return b.done, failed
 	}
 	if missed := p.Changes() - changed; missed > 0 {
-		return b.done, core.Exit(4, fmt.Sprintf("the plan was applied, except for %s that other clients have changed since"+
-			"\nto see what is left, run: %s\n%s", display.CountKeys(missed), command, u.howToReverse(p, b.done)))
+		return b.done, core.Exit(4,
+			fmt.Sprintf("the plan was applied, except for %s that other clients have changed since"+
+				"\nto see what is left, run: %s\n%s", display.CountKeys(missed), command, u.howToReverse(p, b.done)))
 	}
 	b.done.Skipped = int64(p.Leased.Count)
 	return b.done, nil

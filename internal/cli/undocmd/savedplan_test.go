@@ -65,7 +65,8 @@ func filesIn(t *testing.T, dir string, want int) []os.DirEntry {
 
 func TestFinishLargeUndo(t *testing.T) {
 	u, dir := newLargeMistake(t)
-	failingAfter(u, 2).Run(undoLargeMistake+" --yes", `finish with: pontoon restore \S+ --match '\*' --endpoints.*stopped after at least 2 keys`)
+	failingAfter(u, 2).Run(undoLargeMistake+" --yes",
+		`finish with: pontoon restore \S+ --match '\*' --endpoints.*stopped after at least 2 keys`)
 	file := filepath.Join(dir, filesIn(t, dir, 1)[0].Name())
 	if info, err := os.Stat(file); err != nil || (info.Mode().Perm() != 0o600 && runtime.GOOS != "windows") {
 		t.Errorf("the file is not private: %v, %v", info, err)

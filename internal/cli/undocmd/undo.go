@@ -2,7 +2,8 @@
 //
 // An undoRequest (undo.go) gets a plan from a member, shows it (plan.go, values.go), and applies it, if necessary in
 // several transactions (savedplan.go). A restore of selected keys is an undo with a backup as its source
-// (restoreselected.go). A whole restore (restore.go) makes its own plan, and can open a new cluster (restoreawaited.go).
+// (restoreselected.go). A whole restore (restore.go) makes its own plan, and can open a new cluster
+// (restoreawaited.go).
 package undocmd
 
 import (
@@ -114,7 +115,8 @@ func (u *undoRequest) checkArguments() error {
 		return core.Exit(2, "a range of revisions includes the changes of all clients, so "+selectKeys+
 			"\npontoon history shows the complete command for each row")
 	case u.query.Has("events") && !u.query.Has("change"):
-		return core.Exit(2, "--only-deletes requires --change; pontoon history --deleted shows the command for each delete")
+		return core.Exit(2,
+			"--only-deletes requires --change; pontoon history --deleted shows the command for each delete")
 	}
 	return nil
 }
@@ -140,7 +142,8 @@ func (u *undoRequest) chooseAmongLatestDeletes() error {
 func (u *undoRequest) chooseAmongCandidates(p *api.Plan) error {
 	u.call.PrintErr(formatWarnings(p))
 	u.call.PrintErrln("To bring back all keys that existed at a given time, add --to TIME.")
-	u.call.PrintErrln("To revert overwritten values too, add --to TIME --overwrite, or use a command from pontoon history.")
+	u.call.PrintErrln("To revert overwritten values too, add --to TIME --overwrite, " +
+		"or use a command from pontoon history.")
 	u.call.PrintErrf("The missing keys were removed by %s", english.Plural(p.CandidateCount, "delete", ""))
 	if len(p.Candidates) < p.CandidateCount {
 		u.call.PrintErr(". These are the largest and the newest; pontoon history --deleted lists more")
@@ -155,7 +158,8 @@ func (u *undoRequest) suggestBackup(p *api.Plan) error {
 	q := maps.Clone(u.query)
 	q.Set("revision", fmt.Sprint(b.Revision))
 	u.call.PrintErr(formatWarnings(p))
-	u.call.PrintErrf("The history shows no deletes of these keys, but the backup of %s contains keys that are now missing.\n",
+	u.call.PrintErrf("The history shows no deletes of these keys, "+
+		"but the backup of %s contains keys that are now missing.\n",
 		display.LocalTime(b.Time))
 	return core.Exit(2, "nothing was changed; to get a plan from that backup, run: "+commandForQuery(u.call, q))
 }
@@ -249,7 +253,8 @@ func (u *undoRequest) checkWhole(p *api.Plan) error {
 			"to overwrite those changes, add --overwrite")
 	}
 	for _, prefix := range u.flags.prefixes { // the plan for a change omits the keys that the client may not read
-		if _, err := u.call.List(u.call.Context(), client.Range{Prefix: prefix}, &client.ListOptions{CountOnly: true}); err != nil {
+		_, err := u.call.List(u.call.Context(), client.Range{Prefix: prefix}, &client.ListOptions{CountOnly: true})
+		if err != nil {
 			return err
 		}
 	}
@@ -316,7 +321,8 @@ func (u *undoRequest) plan() (plan *api.Plan, err error) {
 	}
 	body := u.backup.open()
 	defer body.Close()
-	err = u.call.Do(u.call.Context(), http.MethodPost, "/v1/undo?restore=true&dry_run=true&"+u.query.Encode(), body, &plan)
+	target := "/v1/undo?restore=true&dry_run=true&" + u.query.Encode()
+	err = u.call.Do(u.call.Context(), http.MethodPost, target, body, &plan)
 	return plan, err
 }
 
@@ -389,7 +395,8 @@ func (u *undoRequest) title(p *api.Plan) string {
 	case p.Change != nil && p.Change.By == "": // for example, a range with several authors
 		return fmt.Sprintf("Undo revision %s (%s):", p.Change.Change(), display.LocalTime(p.Change.Time))
 	case p.Change != nil:
-		return fmt.Sprintf("Undo revision %s (%s, by %s):", p.Change.Change(), display.LocalTime(p.Change.Time), author(p.Change))
+		return fmt.Sprintf("Undo revision %s (%s, by %s):",
+			p.Change.Change(), display.LocalTime(p.Change.Time), author(p.Change))
 	}
 	return fmt.Sprintf("Go back to revision %d (%s):", p.Revision, display.LocalTime(p.Time))
 }
@@ -408,7 +415,8 @@ func describeFallback(p *api.Plan) string {
 	case p.Backup.LostUntil.IsZero():
 		return text + fmt.Sprintf("\nChanges between revisions %d and %d are not in that backup.", p.Revision, p.Backup.LostUntilRevision)
 	}
-	return text + fmt.Sprintf("\nChanges between %s and %s are not in that backup.", display.LocalTime(p.Time), display.LocalTime(p.Backup.LostUntil))
+	return text + fmt.Sprintf("\nChanges between %s and %s are not in that backup.",
+		display.LocalTime(p.Time), display.LocalTime(p.Backup.LostUntil))
 }
 
 // apply applies exactly the plan that the user has seen.
@@ -553,7 +561,8 @@ func (u *undoRequest) suggestRestore(err error) error {
 		"and undo uses backups only to recreate missing keys\n"+
 		"if pontoon history shows the mistake, undo that change instead\n"+
 		"to go back to the backup of %s (revision %d), and lose later changes to these keys, "+
-		"run this where the member's backups can be read: %s", display.LocalTime(p.Time), p.Revision, u.call.CommandLine(args...)))
+		"run this where the member's backups can be read: %s",
+		display.LocalTime(p.Time), p.Revision, u.call.CommandLine(args...)))
 }
 
 // backupName returns the name of the member's backup of a revision, or a placeholder if it cannot be listed.

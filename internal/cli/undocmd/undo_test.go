@@ -37,8 +37,9 @@ func TestUndoLatestDelete(t *testing.T) {
 	u.Run("history --deleted", `^6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/ `+
 		` pontoon undo --change 6 --only-deletes --endpoints \S+\n7 .* deleted jobs/done [^\n]*\n <nil>`)
 	u.Run("undo --prefix app/ --yes", "revert overwritten values.*1 delete:.*undo --change 6 .*nothing was changed")
-	u.RunWith(strings.NewReader("6\ny\n"), "undo --prefix app/", `Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
-		`Values .*1 key is back. Later changes of 1 key were kept; --overwrite .* To reverse this, run: pontoon undo --change 11 `)
+	u.RunWith(strings.NewReader("6\ny\n"), "undo --prefix app/",
+		`Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
+			`Values .*1 key is back. Later changes of 1 key were kept; --overwrite .* To reverse this, run: pontoon undo --change 11 `)
 	u.Run("ls --values", "^app/a\t1\napp/b\tnew\n <nil>")
 	u.Run("undo --change 11 --yes", "1 key was deleted")
 	u.Run("undo --change 8 --prefix jobs/", "changed none of the selected keys")

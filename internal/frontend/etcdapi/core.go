@@ -20,9 +20,11 @@ type core struct {
 	id     uint64 // of this member
 	node   Node
 	access *access.Access
-	limits frontend.Limits // only MaxInFlight, MaxConns, the timeouts, MaxHeap, the logs, Refusals, Memory and Etcd apply
 	memory callMemory
 	log    *zap.Logger
+
+	// Only MaxInFlight, MaxConns, the timeouts, MaxHeap, the logs, Refusals, Memory and Etcd apply.
+	limits frontend.Limits
 }
 
 // maxMessage returns the size in bytes above which a message is rejected before it is read.

@@ -44,7 +44,9 @@ func newMaintenanceService(co *core, cluster clusterChanger) *maintenanceService
 
 // MoveLeader transfers leadership.
 func (s *maintenanceService) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	err := s.cluster.change(ctx, r.TargetID, func(ctx context.Context) error { return s.core.node.TransferLeader(ctx, r.TargetID) })
+	err := s.cluster.change(ctx, r.TargetID, func(ctx context.Context) error {
+		return s.core.node.TransferLeader(ctx, r.TargetID)
+	})
 	return &pb.MoveLeaderResponse{Header: s.core.header(0)}, err
 }
 
