@@ -22,20 +22,26 @@ import (
 // again.
 type applyCall struct {
 	undo.Match
-	c *Call
+	req      *frontend.Request
+	store    frontend.Store
+	source   backupBody
+	exec     *executor
+	out      *response
+	keysOnly bool // the response has no values
 }
 
 const (
 	maxApplyAttempts = 20
 	// strictApplyAttempts fail after any change under the prefix, so that the response is exact, and a deploy that
-	// another one has just completed writes nothing. Later attempts tolerate the changes that cannot affect the outcome.
+	// another one has just completed writes nothing. Later attempts tolerate the changes that cannot affect the
+	// outcome.
 	strictApplyAttempts = 2
 	applyPause          = 10 * time.Millisecond // the longest pause grows by this much with each attempt
 )
 
 // serveApply serves POST /v1/apply.
-func (c *Call) serveApply() error {
-	if !strings.HasSuffix(c.opt.prefix, "/") {
+func serveApply(c *Call) error {
+	if !strings.HasSuffix(c.opt.text(optPrefix), "/") {
 		return badRequest("query option prefix is required, and must end in a slash; otherwise, prod would include production")
 	}
 	if err := c.req.CheckRead(c.opt.span); err != nil {
@@ -47,25 +53,28 @@ func (c *Call) serveApply() error {
 		}
 	}
 
-	a := &applyCall{c: c}
+	a := &applyCall{req: &c.req, store: c.api.backend, source: newBackupBody(c), exec: &c.exec, out: &c.out}
+	a.keysOnly = !c.opt.isOn(optDryRun) || c.opt.isOn(optKeys)
 	a.Match = undo.Match{
-		Prefix:        c.opt.prefix,
+		Prefix:        c.opt.text(optPrefix),
 		Delete:        c.opt.isOn(optDelete),
 		SkipFolders:   c.opt.isOn(optSkipFolders),
-		IfRevision:    c.opt.ifRevision,
+		IfRevision:    c.opt.number(optIfRevision),
 		ShowHidden:    c.req.SeesHidden(),
 		DryRun:        c.opt.isOn(optDryRun),
-		Guard:         c.opt.guard,
 		InstanceIDs:   c.api.backend.InstanceIDs(),
 		MaxKeyBytes:   c.api.limits.MaxKeyBytes,
 		MaxValueBytes: c.api.limits.MaxValueBytes,
 		MaxBytes:      c.api.limits.MaxTxnBytes,
-		Stop:          c.checkProgress,
-		Reserve:       c.reserveBody,
+		Stop:          c.exec.checkProgress,
+		Reserve:       c.body.reserve,
 	}
-	err := c.inImportSlot(func() error {
+	if c.opt.has(optGuard) {
+		a.Guard, _ = undo.ParseGuard(c.opt.text(optGuard)) // options.parse has checked it
+	}
+	err := c.slots.inImportSlot(func() error {
 		if err := a.readSource(); err != nil {
-			c.abandonBody()
+			c.body.abandon()
 			return err
 		}
 		revision, changes, err := a.run()
@@ -83,8 +92,8 @@ func (c *Call) serveApply() error {
 
 // current returns a clone of the current state. A plan must notice hidden changes too; undo.Match does not name them.
 func (a *applyCall) current() (*kv.View, error) {
-	a.c.renewDeadline()
-	return a.c.req.Clone(a.c.api.backend, frontend.ReadOptions{ShowHidden: true})
+	a.exec.renewDeadline()
+	return a.req.Clone(a.store, frontend.ReadOptions{ShowHidden: true})
 }
 
 func (a *applyCall) readSource() error {
@@ -93,7 +102,7 @@ func (a *applyCall) readSource() error {
 		return err
 	}
 	store = store.WithoutHistory()
-	err = a.c.readBackupBody(backupfile.StoredLimits, func(l *backupfile.Line) error {
+	err = a.source.each(backupfile.StoredLimits, func(l *backupfile.Line) error {
 		switch {
 		case l.Delete: // a saved plan has only some keys, so all others would be deleted
 			return badRequest("the source deletes " + errs.Quote(l.Key) + ", so it is not an export")
@@ -110,7 +119,6 @@ func (a *applyCall) readSource() error {
 
 // run returns the changes, and the revision at which the keys matched the source or, in a dry run, were compared.
 func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
-	c := a.c
 	for attempt := 1; attempt <= maxApplyAttempts; attempt++ {
 		base, err := a.current()
 		if err != nil {
@@ -121,12 +129,12 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 			return 0, nil, err
 		}
 		if len(d.Changes) == 0 || a.DryRun {
-			return base.Revision(), d.Changes, c.req.StillAllowed()
+			return base.Revision(), d.Changes, a.req.StillAllowed()
 		}
 
 		d.Assumption.Strict = d.Assumption.Strict || attempt <= strictApplyAttempts
-		c.renewDeadline()
-		res, err := c.execute(d.Command())
+		a.exec.renewDeadline()
+		res, err := a.exec.execute(d.Command())
 		switch {
 		case res.Refused == kv.RefusedCondition:
 		case err != nil:
@@ -137,7 +145,7 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 		default:
 			return res.Revision, d.Changes, nil
 		}
-		if wait.Sleep(c.req.Context, rand.N(time.Duration(attempt)*applyPause)) != nil {
+		if wait.Sleep(a.req.Context, rand.N(time.Duration(attempt)*applyPause)) != nil {
 			break
 		}
 	}
@@ -150,14 +158,13 @@ func (a *applyCall) run() (revision int64, changes []undo.Change, err error) {
 
 // respond sends an api.Applied.
 func (a *applyCall) respond(revision int64, changes []undo.Change) {
-	keysOnly := !a.DryRun || a.c.opt.isOn(optKeys)
 	written := revision
 	if a.DryRun {
 		written++ // if the changes were applied now
 	}
 
-	a.c.setRevision(revision)
-	p := a.c.startPieces(headerJSON)
+	a.out.setRevision(revision)
+	p := a.out.startPieces(headerJSON)
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,`, revision)
 	if a.DryRun {
 		p.buf = fmt.Appendf(p.buf, `"guard":"%s",`, a.NewGuard(revision, changes))
@@ -168,12 +175,12 @@ func (a *applyCall) respond(revision int64, changes []undo.Change) {
 		separator := "{"
 		if change.Before.Exists() {
 			p.buf = append(p.buf, `{"before":`...)
-			p.entry(new(kvjson.ListEntry(&change.Before, keysOnly)))
+			p.entry(new(kvjson.ListEntry(&change.Before, a.keysOnly)))
 			separator = ","
 		}
 		if change.After.Exists {
 			after := api.Entry{Key: change.After.Key, ModRevision: written}
-			if !keysOnly {
+			if !a.keysOnly {
 				after.Value = append([]byte{}, change.After.Value...) // nil would omit the field
 			}
 			p.buf = append(p.buf, separator+`"after":`...)

@@ -39,7 +39,7 @@ func (c *Call) authorize() error {
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
-	c.read.ShowHidden = c.req.SeesHidden()
+	c.opt.read.ShowHidden = c.req.SeesHidden()
 	if c.onEtcdPort {
 		if err := c.checkEtcdPortRights(); err != nil {
 			return err
@@ -59,7 +59,7 @@ func (c *Call) authorize() error {
 func (c *Call) reads() []record.Span {
 	switch {
 	case strings.HasSuffix(c.route.path, "{key}"):
-		key, err := c.key()
+		key, err := targetKey(&c.req)
 		if err != nil {
 			return nil // the request fails with the same error
 		}
@@ -67,7 +67,7 @@ func (c *Call) reads() []record.Span {
 	case c.route.takes&optMatch != 0:
 		return nil // the handler checks this, also for POST
 	case c.route.takes&optWatchKey != 0:
-		return c.watchFilter().Spans
+		return c.opt.watchFilter().Spans
 	case c.route.path == "/v1/leases/{id}":
 		return nil // its keys are checked when they are known
 	}
@@ -84,7 +84,7 @@ func (c *Call) isSingleStep() bool {
 // endWhenRevoked cancels the request's context if its credentials are revoked before stop is called. If the handler is
 // waiting for the client to read or to send, the connection's deadlines end that wait a moment later.
 func (c *Call) endWhenRevoked() (stop func()) {
-	w := c.w
+	w := c.out.w
 	c.req.Context, stop = c.req.UntilRevoked(c.req.Context, func() {
 		// An error means that the client has left.
 		conn := http.NewResponseController(w)

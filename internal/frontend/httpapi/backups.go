@@ -9,10 +9,10 @@ import (
 
 // listBackups lists the scheduled backups that this member can read. The list reveals the number of keys over time, so
 // the client must be allowed to read all keys (see reads).
-func (c *Call) listBackups() error {
+func listBackups(c *Call) error {
 	backups := c.api.backend.Backups()
 	if backups == nil {
-		return c.writeJSON(http.StatusOK, api.BackupList{Backups: []api.Backup{}})
+		return c.out.writeJSON(http.StatusOK, api.BackupList{Backups: []api.Backup{}})
 	}
 
 	ctx, cancel := c.req.WithDeadline()
@@ -21,5 +21,5 @@ func (c *Call) listBackups() error {
 	if err != nil {
 		return &errs.Error{Err: err, Hint: "check that this member can read its --backup-dir, or ask another member"}
 	}
-	return c.writeJSON(http.StatusOK, api.BackupList{Backups: list})
+	return c.out.writeJSON(http.StatusOK, api.BackupList{Backups: list})
 }

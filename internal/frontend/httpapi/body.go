@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"math"
@@ -16,23 +15,47 @@ import (
 	"pontoon/internal/base/textfile"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
-	"pontoon/internal/frontend/importer"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/fairshare"
 )
 
-// This file reads request bodies, and limits their size and duration.
+const (
+	bodyIdleTimeout = 10 * time.Second // longest pause while a body arrives
+	drainTime       = time.Second      // for the rest of a body that was not read
+	drainPiece      = 64 << 10         // must arrive within drainTime
+)
 
-// putBuffer returns a buffer to the pool, unless it is large.
-func (a *httpAPI) putBuffer(buf *[]byte) {
-	if cap(*buf) <= maxPooledBuffer {
-		a.buffers.Put(buf)
+// requestBody reads the body of a request, and limits its size, its memory and its duration.
+type requestBody struct {
+	w       http.ResponseWriter // for its read deadline
+	r       *http.Request
+	req     *frontend.Request
+	buffers *bufferPool
+	streams *fairshare.Slots // HTTP/2 requests whose body is being read
+
+	readUntil time.Time // the current read deadline, if any
+	pending   bool      // part of the body may still arrive
+	begun     bool      // the handler has read from the body
+	abandoned bool      // see abandon
+	reserved  int64     // bytes in Memory.Requests
+	value     *[]byte   // the buffer of readValue
+}
+
+// release frees the body's memory at the end of the request.
+func (b *requestBody) release() {
+	if b.value != nil {
+		b.buffers.put(b.value)
+	}
+	if b.reserved > 0 {
+		b.req.Limits.Memory.Requests.Release(b.req.Principal(), b.reserved)
 	}
 }
 
-// bodyTooLarge returns the error for a body that exceeds the limit, with the flag that raises it.
-func (c *Call) bodyTooLarge(limit int64) error {
+// tooLarge returns the error for a body that exceeds the limit, with the flag that raises it.
+func (b *requestBody) tooLarge(limit int64) error {
 	detail := "the body exceeds the limit of " + strconv.FormatInt(limit, 10) + " bytes"
 	failure := &errs.Error{Err: errs.TooLarge, Detail: detail}
-	if limit == c.api.limits.MaxValueBytes {
+	if limit == b.req.Limits.MaxValueBytes {
 		failure.Detail += " for a value (--max-value-bytes)"
 	} else {
 		failure.Hint = "send a smaller body"
@@ -40,18 +63,18 @@ func (c *Call) bodyTooLarge(limit int64) error {
 	return failure
 }
 
-// reserveBody reserves memory for a buffer that grows by n bytes, until the request ends: from the arrival of the body
+// reserve reserves memory for a buffer that grows by n bytes, until the request ends: from the arrival of the body
 // until the command has been applied. A request waits for its body without a slot, because otherwise a few
 // slow clients could occupy all slots.
 //
-// The first minBodyBuffer bytes of each body are not counted, so that clients with small values are always served. Their
-// number is limited by the number of connections, and by bodyStreams for HTTP/2.
-func (c *Call) reserveBody(n int) error {
+// The first minBodyBuffer bytes of each body are not counted, so that clients with small values are always served.
+// Their number is limited by the number of connections, and by bodyStreams for HTTP/2.
+func (b *requestBody) reserve(n int) error {
 	if n <= 0 {
 		return nil
 	}
-	if budget := &c.api.limits.Memory.Requests; !budget.TryReserve(c.req.Principal(), int64(n)) {
-		if err := budget.CheckGrowth(c.req.Principal(), c.bodyBytes, int64(n)); err != nil {
+	if budget := &b.req.Limits.Memory.Requests; !budget.TryReserve(b.req.Principal(), int64(n)) {
+		if err := budget.CheckGrowth(b.req.Principal(), b.reserved, int64(n)); err != nil {
 			return err
 		}
 		return &errs.Error{
@@ -60,64 +83,64 @@ func (c *Call) reserveBody(n int) error {
 				strconv.FormatInt(budget.Limit, 10) + " bytes",
 		}
 	}
-	c.bodyBytes += int64(n)
+	b.reserved += int64(n)
 	return nil
 }
 
-// resizeBody is reserveBody for a buffer that can also shrink.
-func (c *Call) resizeBody(n int) error {
+// resize is reserve for a buffer that can also shrink.
+func (b *requestBody) resize(n int) error {
 	if n < 0 {
-		c.api.limits.Memory.Requests.Release(c.req.Principal(), -int64(n))
-		c.bodyBytes += int64(n)
+		b.req.Limits.Memory.Requests.Release(b.req.Principal(), -int64(n))
+		b.reserved += int64(n)
 	}
-	return c.reserveBody(n)
+	return b.reserve(n)
 }
 
-// readBody appends the body to buf, which is empty. The buffer never holds more than limit+1 bytes, and grows with the
+// read appends the body to buf, which is empty. The buffer never holds more than limit+1 bytes, and grows with the
 // data that has arrived, not with the announced length. Reading ends at the request's deadline, or when nothing arrives
 // for bodyIdleTimeout.
-func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
-	announced := c.r.ContentLength // -1 if unknown
+func (b *requestBody) read(buf []byte, limit int64) ([]byte, error) {
+	announced := b.r.ContentLength // -1 if unknown
 	if announced > limit {
-		return buf, c.bodyTooLarge(limit)
+		return buf, b.tooLarge(limit)
 	}
 	if announced == 0 {
 		return buf, nil
 	}
 
-	if c.r.ProtoMajor > 1 {
-		principal := c.req.Principal()
-		if !c.api.bodyStreams.Acquire(principal, c.api.limits.MaxInFlight) {
+	if b.r.ProtoMajor > 1 {
+		principal := b.req.Principal()
+		if !b.streams.Acquire(principal, b.req.Limits.MaxInFlight) {
 			return buf, errs.LimitInFlight.Reached()
 		}
-		defer c.api.bodyStreams.Release(principal)
+		defer b.streams.Release(principal)
 	}
-	if c.reserveBody(cap(buf)-minBodyBuffer) != nil {
+	if b.reserve(cap(buf)-minBodyBuffer) != nil {
 		buf = nil // start with a smaller buffer
 	}
 
 	for {
 		if len(buf) == cap(buf) {
 			grown := growBody(buf, announced, limit)
-			if err := c.reserveBody(cap(grown) - max(cap(buf), minBodyBuffer)); err != nil {
+			if err := b.reserve(cap(grown) - max(cap(buf), minBodyBuffer)); err != nil {
 				return buf, err
 			}
 			buf = grown
 		}
 
-		c.armRead()
-		n, err := c.r.Body.Read(buf[len(buf):min(int64(cap(buf)), limit+1)])
+		b.armRead()
+		n, err := b.r.Body.Read(buf[len(buf):min(int64(cap(buf)), limit+1)])
 		buf = buf[:len(buf)+n]
 		switch {
 		case int64(len(buf)) > limit:
-			return buf, c.bodyTooLarge(limit)
+			return buf, b.tooLarge(limit)
 		case err == io.EOF:
-			c.bodyPending = false
+			b.pending = false
 			// net/http removes the read deadline at the end of the body, so that it does not interrupt the wait for
 			// raft. A test checks this.
 			return buf, nil
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			c.bodyPending = false // the rest of the body is not needed
+			b.pending = false // the rest of the body is not needed
 			return buf, badRequest("timed out reading the body after " + strconv.Itoa(len(buf)) + " bytes")
 		case err != nil:
 			return buf, badRequest("could not read the body: " + err.Error())
@@ -125,12 +148,19 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	}
 }
 
-// readText is readBody for a body that may come from a text file. The limit applies both to the body and to its text.
-func (c *Call) readText(limit int64) ([]byte, error) {
-	buf := c.api.buffers.Get().(*[]byte)
-	defer c.api.putBuffer(buf)
+// readValue reads a body that is the value of a key. The value is valid until the request ends.
+func (b *requestBody) readValue() (value []byte, err error) {
+	b.value = b.buffers.get()
+	*b.value, err = b.read((*b.value)[:0], b.req.Limits.MaxValueBytes)
+	return *b.value, err
+}
+
+// readText is read for a body that may come from a text file. The limit applies both to the body and to its text.
+func (b *requestBody) readText(limit int64) ([]byte, error) {
+	buf := b.buffers.get()
+	defer b.buffers.put(buf)
 	var err error
-	if *buf, err = c.readBody((*buf)[:0], limit); err != nil {
+	if *buf, err = b.read((*buf)[:0], limit); err != nil {
 		return nil, err
 	}
 	text, err := textfile.Decode(*buf) // it takes the place of the buffer, whose memory stays reserved
@@ -138,7 +168,7 @@ func (c *Call) readText(limit int64) ([]byte, error) {
 		return nil, badRequest(err.Error())
 	}
 	if int64(len(text)) > limit {
-		return nil, c.bodyTooLarge(limit)
+		return nil, b.tooLarge(limit)
 	}
 	return text, nil
 }
@@ -157,27 +187,40 @@ func growBody(buf []byte, announced, limit int64) []byte {
 
 // armRead extends the read deadline as the body arrives, up to the request's deadline. A request with a short timeout
 // sets it only once.
-func (c *Call) armRead() {
-	if c.readUntil.Equal(c.req.Deadline) {
+func (b *requestBody) armRead() {
+	if b.readUntil.Equal(b.req.Deadline) {
 		return
 	}
 	until := time.Now().Add(bodyIdleTimeout)
-	if until.After(c.req.Deadline) {
-		until = c.req.Deadline
+	if until.After(b.req.Deadline) {
+		until = b.req.Deadline
 	}
-	c.setReadDeadline(until)
+	b.setReadDeadline(until)
 }
 
-func (c *Call) setReadDeadline(t time.Time) {
-	c.readUntil = t
-	c.bodyBegun = true
+func (b *requestBody) setReadDeadline(t time.Time) {
+	b.readUntil = t
+	b.begun = true
 	// This fails only in tests, whose bodies are in memory.
-	_ = http.NewResponseController(c.w).SetReadDeadline(t)
+	_ = http.NewResponseController(b.w).SetReadDeadline(t)
+}
+
+// interruptRead interrupts a blocked read. Another goroutine may call it.
+func (b *requestBody) interruptRead() {
+	_ = http.NewResponseController(b.w).SetReadDeadline(time.Unix(1, 0)) // fails only in tests
+}
+
+// suspendDeadline must be called before a wait in the middle of a body. If the read deadline passes, HTTP/2 aborts the
+// body, even while nothing is being read.
+func (b *requestBody) suspendDeadline() {
+	if b.pending {
+		b.setReadDeadline(time.Time{})
+	}
 }
 
 // readObject reads a JSON object into fields, and returns its text. Without a required field, the body may be empty.
-func (c *Call) readObject(fields map[string]any, required string) ([]byte, error) {
-	body, err := c.readText(maxJSONBytes)
+func (b *requestBody) readObject(fields map[string]any, required string) ([]byte, error) {
+	body, err := b.readText(maxJSONBytes)
 	if err != nil {
 		return body, err
 	}
@@ -224,38 +267,62 @@ func readFields(r *kvjson.Reader, fields map[string]any, required string) error 
 	return nil
 }
 
+// beforeResponse limits how long net/http waits for the rest of a body that was not read.
+func (b *requestBody) beforeResponse(status int) {
+	if !b.pending {
+		return
+	}
+	// A client that sent Expect holds back its body until the first read. Package client does not, because it only
+	// wants the confirmation; its requests with Expect always have an Idempotency-Key.
+	holdsBack := b.r.Header["Expect"] != nil && b.r.Header["Idempotency-Key"] == nil
+	sending := b.begun || !holdsBack
+	if status >= 400 && mutates(b.r.Method) && sending {
+		b.drain()
+	} else {
+		b.setReadDeadline(time.Now().Add(drainTime))
+	}
+}
+
+// skipDrain keeps beforeResponse from waiting for the rest of the body.
+func (b *requestBody) skipDrain() {
+	if b.pending {
+		b.setReadDeadline(time.Now().Add(drainTime))
+		b.pending = false
+	}
+}
+
 // drain reads the rest of the body, as long as it keeps arriving. A client that is still sending may otherwise never
 // see the response: HTTP/1 closes the connection, and curl treats the end of an HTTP/2 stream as an error. A client
 // that sent Expect waits until the body is read.
-func (c *Call) drain() {
+func (b *requestBody) drain() {
 	until := time.Now().Add(bodyIdleTimeout)
 	for time.Now().Before(until) {
-		c.setReadDeadline(time.Now().Add(drainTime))
-		if _, err := io.CopyN(io.Discard, c.r.Body, drainPiece); err != nil {
+		b.setReadDeadline(time.Now().Add(drainTime))
+		if _, err := io.CopyN(io.Discard, b.r.Body, drainPiece); err != nil {
 			break
 		}
 	}
-	c.bodyPending = false
+	b.pending = false
 }
 
-// abandonBody keeps an error from waiting for the rest of a body that may have gigabytes. ServeHTTP then calls linger.
-func (c *Call) abandonBody() {
-	if !c.bodyPending || !c.bodyBegun {
+// abandon keeps an error from waiting for the rest of a body that may have gigabytes. ServeHTTP then calls linger.
+func (b *requestBody) abandon() {
+	if !b.pending || !b.begun {
 		return
 	}
-	c.bodyPending = false
-	c.bodyAbandoned = true
-	if c.r.ProtoMajor == 1 {
-		c.w.Header().Set("Connection", "close")
+	b.pending = false
+	b.abandoned = true
+	if b.r.ProtoMajor == 1 {
+		b.w.Header().Set("Connection", "close")
 	}
 }
 
 // linger sends the response, and discards the body for a moment. Closing the connection at once would reset it, and a
 // client that is still sending would never see the response.
-func (c *Call) linger() {
-	if http.NewResponseController(c.w).Flush() == nil {
-		c.setReadDeadline(time.Now().Add(drainTime))
-		_, _ = io.Copy(io.Discard, c.r.Body) // the request has already failed
+func (b *requestBody) linger() {
+	if http.NewResponseController(b.w).Flush() == nil {
+		b.setReadDeadline(time.Now().Add(drainTime))
+		_, _ = io.Copy(io.Discard, b.r.Body) // the request has already failed
 	}
 }
 
@@ -271,60 +338,4 @@ func readMemberID(r *kvjson.Reader) (uint64, error) {
 		return 0, r.Expected(want, s)
 	}
 	return id, nil
-}
-
-// bodyReader reads a body of any length. The body may take long, but it must keep arriving: the read deadline moves
-// with it.
-//
-// The client must also send at a minimum rate, not counting the time that raft takes. Otherwise a client that sends a
-// byte now and then could occupy one of the few slots for imports forever. An explicit timeout= also ends the body.
-//
-// All errors except io.EOF wrap importer.ErrBodyStopped.
-type bodyReader struct {
-	c        *Call
-	waited   time.Duration // time spent waiting for the client
-	received int           // bytes that arrived in this time
-}
-
-const (
-	importProgress = 30 * time.Second // in this much waiting time, at least importPiece bytes must arrive
-	importPiece    = 64 << 10
-)
-
-func (b *bodyReader) Read(p []byte) (int, error) {
-	c := b.c
-	if !c.bodyPending {
-		return 0, io.EOF
-	}
-	start := time.Now()
-	until := start.Add(min(bodyIdleTimeout, importProgress-b.waited))
-	if c.opt.has(optTimeout) && c.req.Deadline.Before(until) {
-		until = c.req.Deadline
-	}
-	c.setReadDeadline(until)
-	n, err := c.r.Body.Read(p)
-	b.waited += time.Since(start)
-	b.received += n
-	if b.received >= importPiece {
-		b.waited = 0
-		b.received = 0
-	}
-	late := errors.Is(err, os.ErrDeadlineExceeded)
-	switch {
-	case err == io.EOF:
-		c.bodyPending = false
-		return n, io.EOF
-	case late && until.Equal(c.req.Deadline):
-		err = errors.New("the timeout has expired")
-	case b.waited >= importProgress:
-		err = fmt.Errorf("received only %d bytes in %v; the minimum is %d", b.received, importProgress, importPiece)
-	case late:
-		err = fmt.Errorf("received nothing for %v", bodyIdleTimeout)
-	case err == nil:
-		return n, nil
-	}
-	if late {
-		c.bodyPending = false // the rest of the body is not needed, so keep the deadline
-	}
-	return n, fmt.Errorf("%w: %v", importer.ErrBodyStopped, err)
 }

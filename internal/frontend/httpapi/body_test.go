@@ -20,7 +20,6 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
@@ -304,8 +303,8 @@ func TestNothingBufferedBeyondLimit(t *testing.T) {
 			r := httptest.NewRequest("PUT", "/k", body)
 			r.ContentLength = announced
 			h := newTestAPI(&fakeBackend{}, testLimits()).Handler.(*httpAPI)
-			c := Call{api: h, w: httptest.NewRecorder(), r: r, req: frontend.Request{Deadline: time.Now().Add(time.Hour)}}
-			buf, err := c.readBody(make([]byte, 0, 8), limit)
+			c := h.newCall(httptest.NewRecorder(), r)
+			buf, err := c.body.read(make([]byte, 0, 8), limit)
 			if !errors.Is(err, errs.TooLarge) || int64(body.taken) != limit+1 || int64(cap(buf)) > max(limit+1, minBodyBuffer) {
 				t.Errorf("limit %d: %v after %d bytes, buffer %d", limit, err, body.taken, cap(buf))
 			}
@@ -315,8 +314,8 @@ func TestNothingBufferedBeyondLimit(t *testing.T) {
 	r := httptest.NewRequest("PUT", "/k", strings.NewReader("abc"))
 	r.ContentLength = 1 << 20
 	h := newTestAPI(&fakeBackend{}, testLimits()).Handler.(*httpAPI)
-	c := Call{api: h, w: httptest.NewRecorder(), r: r, req: frontend.Request{Deadline: time.Now().Add(time.Hour)}}
-	if buf, err := c.readBody(nil, 1<<20); err != nil || cap(buf) > minBodyBuffer {
+	c := h.newCall(httptest.NewRecorder(), r)
+	if buf, err := c.body.read(nil, 1<<20); err != nil || cap(buf) > minBodyBuffer {
 		t.Errorf("announced only: %v, buffer %d", err, cap(buf))
 	}
 }
@@ -424,8 +423,8 @@ func TestLargeBuffersAreNotKept(t *testing.T) {
 	h := newTestAPI(&fakeBackend{}, testLimits()).Handler.(*httpAPI)
 	for range 20 {
 		large := make([]byte, 0, maxPooledBuffer+1)
-		h.putBuffer(&large)
-		if got := h.buffers.Get().(*[]byte); cap(*got) > maxPooledBuffer {
+		h.buffers.put(&large)
+		if got := h.buffers.get(); cap(*got) > maxPooledBuffer {
 			t.Fatalf("the pool keeps a buffer of %d bytes", cap(*got))
 		}
 	}

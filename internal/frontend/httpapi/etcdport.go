@@ -107,7 +107,7 @@ func (c *Call) checkEtcdPortCall() error {
 	if c.mutates() || call.allowsGet || wasPosted {
 		return nil
 	}
-	c.w.Header().Set(api.ReadWithHeader, http.MethodPost)
+	c.out.header().Set(api.ReadWithHeader, http.MethodPost)
 	failure := &errs.Error{
 		Err:    errs.MethodNotAllowed,
 		Detail: "like etcd, this port reveals no keys to " + c.r.Method + " requests",
@@ -144,7 +144,7 @@ func (c *Call) checkEtcdPortRights() error {
 
 // checkPutsAreReadable rejects a command that puts a key that the client may not read. The result of a put shows
 // whether the key existed, and its version, which etcd's Put does not reveal to a user with a write-only permission.
-func (c *Call) checkPutsAreReadable(command *kv.Command) error {
+func (x *executor) checkPutsAreReadable(command *kv.Command) error {
 	var keys []record.Span
 	switch command.Op {
 	case kv.OpPut:
@@ -156,8 +156,8 @@ func (c *Call) checkPutsAreReadable(command *kv.Command) error {
 			}
 		}
 	}
-	if c.req.MayRead(keys...) { // unlike CheckRead, it does not remember each key of a long import
+	if x.req.MayRead(keys...) { // unlike CheckRead, it does not remember each key of a long import
 		return nil
 	}
-	return c.req.CheckRead(keys...)
+	return x.req.CheckRead(keys...)
 }

@@ -17,68 +17,68 @@ import (
 	"pontoon/internal/frontend/conns"
 )
 
-// These calls must work when nothing else does, so they need no slot. Some wait for the raft loop, or for the read that
-// /readyz tries, but only for a moment, and never longer than the request's deadline.
+// healthCall is a request for the status or for health checks. These calls must work when nothing else does, so they
+// need no slot. Some wait for the raft loop, or for the read that /readyz tries, but only for a moment, and never
+// longer than the request's deadline.
+type healthCall struct {
+	req    *frontend.Request
+	opt    *options
+	out    *response
+	health frontend.Health
+}
 
-func (c *Call) getStatus() error {
+func newHealthCall(c *Call) healthCall {
+	return healthCall{req: &c.req, opt: &c.opt, out: &c.out, health: c.api.backend}
+}
+
+func (c healthCall) status() error {
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 
 	var st api.Status
 	if c.opt.has(optMember) {
+		id, _ := parseMemberID(c.opt.text(optMember)) // options.parse has checked it
 		var err error
-		st, err = c.api.backend.MemberStatus(ctx, c.opt.member)
+		st, err = c.health.MemberStatus(ctx, id)
 		if err != nil {
 			return err
 		}
 	} else {
-		st = c.api.backend.Status(ctx)
+		st = c.health.Status(ctx)
 	}
 	if st.Peers == nil {
 		st.Peers = []api.Peer{}
 	}
-	return c.writeJSON(http.StatusOK, st)
+	return c.out.writeJSON(http.StatusOK, st)
 }
 
-func (c *Call) getOpenAPI() error {
-	c.writeJSONBytes(http.StatusOK, api.OpenAPI)
-	return nil
-}
-
-func (c *Call) getMetrics() error { return c.delegate(c.api.metricsHandler) }
-func (c *Call) getConsole() error { return c.delegate(c.api.console) }
-
-// delegate lets another handler write the whole response.
-func (c *Call) delegate(h http.Handler) error {
-	recorder := &statusRecorder{ResponseWriter: c.w, status: http.StatusOK}
-	h.ServeHTTP(recorder, c.r)
-	c.status = recorder.status
-	return nil
-}
-
-// statusRecorder records the status of a response.
-type statusRecorder struct {
-	http.ResponseWriter
-	status int
-}
-
-func (r *statusRecorder) WriteHeader(status int) {
-	r.status = status
-	r.ResponseWriter.WriteHeader(status)
-}
-
-func (c *Call) getLive() error  { return c.writeChecks(c.api.backend.Live) }
-func (c *Call) getReady() error { return c.writeChecks(c.api.backend.Checks) }
+func (c healthCall) live() error  { return c.writeChecks(c.health.Live) }
+func (c healthCall) ready() error { return c.writeChecks(c.health.Checks) }
 
 // writeChecks responds with a report of the checks.
-func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error {
+func (c healthCall) writeChecks(checks func(context.Context) []frontend.Check) error {
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 	status, text := frontend.ReportChecks(checks(ctx), c.opt.isOn(optVerbose))
-	c.w.Header().Set("Content-Type", plainText)
-	c.safetyHeaders()
-	c.WriteHeader(status)
-	_, _ = io.WriteString(c.w, text) // an error means that the client has left
+	c.out.header().Set("Content-Type", plainText)
+	c.out.safetyHeaders()
+	c.out.writeHeader(status)
+	_, _ = io.WriteString(c.out.w, text) // an error means that the client has left
+	return nil
+}
+
+func serveOpenAPI(c *Call) error {
+	c.out.writeJSONBytes(http.StatusOK, api.OpenAPI)
+	return nil
+}
+
+func serveMetrics(c *Call) error {
+	c.out.delegate(c.api.metricsHandler, c.r)
+	return nil
+}
+
+func serveConsole(c *Call) error {
+	c.out.delegate(c.api.console, c.r)
 	return nil
 }
 

@@ -94,7 +94,7 @@ func TestPrefersJSON(t *testing.T) {
 				r.Header.Add("Accept", line)
 			}
 		}
-		if got := (&Call{r: r}).prefersJSON(); got != want {
+		if got := (&options{r: r}).accept().prefersJSON(); got != want {
 			t.Errorf("Accept %q: JSON %v, want %v", accept, got, want)
 		}
 	}

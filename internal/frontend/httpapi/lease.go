@@ -16,8 +16,22 @@ import (
 	"pontoon/internal/frontend"
 )
 
-// leaseID returns the ID in the path.
-func (c *Call) leaseID() (int64, error) {
+// leaseCall is a request for /v1/leases.
+type leaseCall struct {
+	req   *frontend.Request
+	opt   *options
+	body  *requestBody
+	exec  *executor
+	out   *response
+	store frontend.Store
+}
+
+func newLeaseCall(c *Call) leaseCall {
+	return leaseCall{req: &c.req, opt: &c.opt, body: &c.body, exec: &c.exec, out: &c.out, store: c.api.backend}
+}
+
+// id returns the ID in the path.
+func (c leaseCall) id() (int64, error) {
 	id, ok := kvjson.ParseLeaseID(c.req.Target)
 	if !ok {
 		return 0, &errs.Error{
@@ -29,30 +43,30 @@ func (c *Call) leaseID() (int64, error) {
 	return id, nil
 }
 
-func (c *Call) grantLease() error {
+func (c leaseCall) grant() error {
 	var ttl time.Duration
-	body, err := c.readObject(map[string]any{"ttl": &ttl}, "ttl")
+	body, err := c.body.readObject(map[string]any{"ttl": &ttl}, "ttl")
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpGrant, TTL: ttl, IdempotencyKey: c.idempotencyKey(body)})
+	res, err := c.exec.execute(kv.Command{Op: kv.OpGrant, TTL: ttl, IdempotencyKey: c.exec.idempotencyKey(body)})
 	if err != nil {
 		return err
 	}
-	c.w.Header()["Location"] = []string{"/v1/leases/" + strconv.FormatInt(res.Lease.ID, 10)}
-	c.writeLease(http.StatusCreated, &replica.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL})
+	c.out.header()["Location"] = []string{"/v1/leases/" + strconv.FormatInt(res.Lease.ID, 10)}
+	c.write(http.StatusCreated, &replica.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL})
 	return nil
 }
 
-func (c *Call) getLease() error {
-	id, err := c.leaseID()
+func (c leaseCall) get() error {
+	id, err := c.id()
 	if err != nil {
 		return err
 	}
 
 	var info replica.LeaseInfo
 	err = c.req.Read(func(ctx context.Context) (err error) {
-		info, err = c.lease(ctx, id, c.read)
+		info, err = c.find(ctx, id, c.opt.read)
 		return err
 	})
 	if err != nil {
@@ -63,15 +77,15 @@ func (c *Call) getLease() error {
 	if err != nil {
 		return err
 	}
-	if err := c.coverResponse(keysBytes(info.Keys)); err != nil {
+	if err := c.out.memory.cover(keysBytes(info.Keys)); err != nil {
 		return err
 	}
-	c.writeLease(http.StatusOK, &info)
+	c.write(http.StatusOK, &info)
 	return nil
 }
 
-func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (replica.LeaseInfo, error) {
-	page, _, err := c.api.backend.Leases(ctx, id, 1, o)
+func (c leaseCall) find(ctx context.Context, id int64, o frontend.ReadOptions) (replica.LeaseInfo, error) {
+	page, _, err := c.store.Leases(ctx, id, 1, o)
 	if err != nil {
 		return replica.LeaseInfo{}, err
 	}
@@ -81,13 +95,13 @@ func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (rep
 	return page[0], nil
 }
 
-// listLeases returns one page. The query option after is the ID of the last lease on the previous page.
-func (c *Call) listLeases() error {
+// list returns one page. The query option after is the ID of the last lease on the previous page.
+func (c leaseCall) list() error {
 	from := kv.MinLeaseID
 	if c.opt.has(optAfter) {
-		after, ok := kvjson.ParseLeaseID(c.opt.after)
+		after, ok := kvjson.ParseLeaseID(c.opt.text(optAfter))
 		if !ok || after == math.MaxInt64 { // no page follows the highest ID
-			return badRequest("query option after: invalid cursor " + errs.Quote(c.opt.after) +
+			return badRequest("query option after: invalid cursor " + errs.Quote(c.opt.text(optAfter)) +
 				"; pass `next` from the previous response unchanged")
 		}
 		from = after + 1
@@ -96,7 +110,7 @@ func (c *Call) listLeases() error {
 	var page []replica.LeaseInfo
 	var more bool
 	err := c.req.Read(func(ctx context.Context) (err error) {
-		page, more, err = c.api.backend.Leases(ctx, from, cmp.Or(c.opt.limit, defaultLimit), c.read)
+		page, more, err = c.store.Leases(ctx, from, cmp.Or(c.opt.count(optLimit), defaultLimit), c.opt.read)
 		return err
 	})
 	if err != nil {
@@ -107,11 +121,11 @@ func (c *Call) listLeases() error {
 	for i := range page {
 		held += listedBytes + keysBytes(page[i].Keys)
 	}
-	if err := c.coverResponse(held); err != nil {
+	if err := c.out.memory.cover(held); err != nil {
 		return err
 	}
 
-	p := c.startPieces(headerJSON) // for an api.LeaseList
+	p := c.out.startPieces(headerJSON) // for an api.LeaseList
 	defer p.done()
 	p.buf = append(p.buf, `{"leases":[`...)
 	p.elements(len(page), func(i int) { p.lease(&page[i]) })
@@ -131,19 +145,20 @@ func keysBytes(keys []string) (n int64) {
 	return n
 }
 
-// keepLeaseAlive returns the lease after its renewal. Its keys are not part of the command's result. They are read
+// keepAlive returns the lease after its renewal. Its keys are not part of the command's result. They are read
 // afterwards, and omitted if large responses have reached their limit, because renewing a lease must always work.
-func (c *Call) keepLeaseAlive() error {
-	id, err := c.leaseID()
+func (c leaseCall) keepAlive() error {
+	id, err := c.id()
 	if err != nil {
 		return err
 	}
 	var ttl time.Duration // zero keeps the current TTL
-	body, err := c.readObject(map[string]any{"ttl": &ttl}, "")
+	body, err := c.body.readObject(map[string]any{"ttl": &ttl}, "")
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, IdempotencyKey: c.idempotencyKey(body)})
+	command := kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, IdempotencyKey: c.exec.idempotencyKey(body)}
+	res, err := c.exec.execute(command)
 	if err != nil {
 		return err
 	}
@@ -153,29 +168,29 @@ func (c *Call) keepLeaseAlive() error {
 	// ended since, together with its keys.
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
-	now, err := c.lease(ctx, id, frontend.ReadOptions{Consistency: frontend.Stale})
-	if err == nil && c.reserveResponse(keysBytes(now.Keys), false) == nil {
+	now, err := c.find(ctx, id, frontend.ReadOptions{Consistency: frontend.Stale})
+	if err == nil && c.out.memory.tryReserve(keysBytes(now.Keys)) {
 		info.Keys = c.req.Readable(now.Keys)
 	}
-	c.writeLease(http.StatusOK, &info)
+	c.write(http.StatusOK, &info)
 	return nil
 }
 
-func (c *Call) revokeLease() error {
-	id, err := c.leaseID()
+func (c leaseCall) revoke() error {
+	id, err := c.id()
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpRevoke, Lease: id, IdempotencyKey: c.idempotencyKey(nil)})
+	res, err := c.exec.execute(kv.Command{Op: kv.OpRevoke, Lease: id, IdempotencyKey: c.exec.idempotencyKey(nil)})
 	if err != nil {
 		return err
 	}
-	c.writeDeleted(&res)
+	c.out.writeDeleted(&res)
 	return nil
 }
 
-func (c *Call) writeLease(status int, l *replica.LeaseInfo) {
-	p := c.startPieces(headerJSON)
+func (c leaseCall) write(status int, l *replica.LeaseInfo) {
+	p := c.out.startPieces(headerJSON)
 	p.status = status
 	p.lease(l)
 	p.buf = append(p.buf, '\n')

@@ -768,8 +768,11 @@ func BenchmarkListPage(b *testing.B) {
 
 // Counts and exports reject a new list option until they support it. Here, ttl stands in for the new option.
 func TestNewListOptionIsRejected(t *testing.T) {
-	for name, serve := range map[string]func(*Call) error{"count": (*Call).serveCount, "export": (*Call).serveExport} {
-		c := &Call{}
+	for name, serve := range map[string]func(*Call) error{
+		"count":  handlersOf(newListCall)(listCall.serveCount),
+		"export": handlersOf(newExportCall)(exportCall.serve),
+	} {
+		c := &Call{api: &httpAPI{}}
 		c.opt.given = optTTL
 		if err := serve(c); err == nil || !strings.Contains(err.Error(), "ttl cannot be combined") {
 			t.Errorf("%s returned %v, want an error that names the option", name, err)

@@ -5,14 +5,15 @@ import (
 	"strings"
 )
 
-// This file evaluates the header Accept (RFC 9110, section 12.5.1). A client that accepts none of the available formats
-// gets the default one, because a 406 would not help it.
+// accept is the header Accept (RFC 9110, section 12.5.1). A client that accepts none of the available formats gets the
+// default one, because a 406 would not help it.
+type accept []string
 
 // weight returns the quality value of a media range in Accept, from 0 to 1, or a negative number if the range is not
 // listed. A malformed value counts as 0, so that it selects nothing.
-func (c *Call) weight(mediaRange string) float64 {
+func (a accept) weight(mediaRange string) float64 {
 	weight := -1.0
-	for item := range listItems(c.r.Header["Accept"]) {
+	for item := range listItems(a) {
 		name, params, _ := strings.Cut(item, ";")
 		if strings.EqualFold(strings.TrimSpace(name), mediaRange) {
 			weight = max(weight, quality(params))
@@ -40,19 +41,19 @@ func quality(params string) float64 {
 
 // acceptsJSON reports whether errors may be JSON. curl sends `*/*` by default and gets text, because its users are
 // people.
-func (c *Call) acceptsJSON() bool {
-	return c.weight("application/json") > 0 || c.weight("application/problem+json") > 0 || c.weight("application/*") > 0
+func (a accept) acceptsJSON() bool {
+	return a.weight("application/json") > 0 || a.weight("application/problem+json") > 0 || a.weight("application/*") > 0
 }
 
 // prefersJSON reports whether the client lists JSON explicitly and prefers it to bytes. The most specific range counts,
 // because libraries list JSON next to `*/*` by default.
-func (c *Call) prefersJSON() bool {
-	json := c.weight("application/json")
+func (a accept) prefersJSON() bool {
+	json := a.weight("application/json")
 	if json <= 0 {
 		return false
 	}
 	for _, bytes := range []string{"application/octet-stream", "application/*", "*/*"} {
-		if w := c.weight(bytes); w >= 0 {
+		if w := a.weight(bytes); w >= 0 {
 			return json > w
 		}
 	}
@@ -61,9 +62,9 @@ func (c *Call) prefersJSON() bool {
 
 // wantsNDJSON reports whether the client lists NDJSON explicitly, with at least the weight of JSON. If both have the
 // same weight, NDJSON wins, because the client then lists JSON for the errors.
-func (c *Call) wantsNDJSON() bool {
-	lines := c.weight("application/x-ndjson")
-	return lines > 0 && lines >= c.weight("application/json")
+func (a accept) wantsNDJSON() bool {
+	lines := a.weight("application/x-ndjson")
+	return lines > 0 && lines >= a.weight("application/json")
 }
 
-func (c *Call) acceptsSSE() bool { return c.weight(mediaSSE) > 0 }
+func (a accept) acceptsSSE() bool { return a.weight(mediaSSE) > 0 }

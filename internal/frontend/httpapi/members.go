@@ -9,22 +9,30 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
-
-// This file has the calls about members and the leader.
 
 const (
 	maxPeerURLBytes = 2 << 10  // maximum size of a body with a peer URL
 	maxJSONBytes    = 16 << 10 // maximum size of the JSON bodies of these calls, and of those about leases and tokens
 )
 
-// memberID returns the ID in the path.
-func (c *Call) memberID() (uint64, error) {
-	if c.route.isClassic() {
-		return c.classicMemberID()
-	}
+// memberCall is a request for /v1/members or /v1/leader.
+type memberCall struct {
+	req     *frontend.Request
+	opt     *options
+	body    *requestBody
+	exec    *executor
+	out     *response
+	cluster frontend.Cluster
+}
+
+func newMemberCall(c *Call) memberCall {
+	return memberCall{req: &c.req, opt: &c.opt, body: &c.body, exec: &c.exec, out: &c.out, cluster: c.api.backend}
+}
+
+// id returns the ID in the path.
+func (c memberCall) id() (uint64, error) {
 	id, ok := parseMemberID(c.req.Target)
 	if !ok {
 		return 0, &errs.Error{
@@ -34,32 +42,6 @@ func (c *Call) memberID() (uint64, error) {
 		}
 	}
 	return id, nil
-}
-
-// classicMemberID returns the ID in the path of one of raftexample's calls.
-func (c *Call) classicMemberID() (uint64, error) {
-	key, err := decodeKey(c.req.Target)
-	if err != nil {
-		return 0, err
-	}
-	id, ok := parseMemberID(key)
-	if ok {
-		return id, nil
-	}
-	failure := &errs.Error{
-		Err:    errs.BadRequest,
-		Detail: "the path is not a member ID",
-		Hint:   c.classicHint(key, "{id}"),
-	}
-	return 0, &httpError{err: failure, firstLine: "Failed on " + c.r.Method}
-}
-
-// classicHint names the requests that are meant by one of raftexample's calls: one for a key, the other for a member.
-func (c *Call) classicHint(key, member string) string {
-	if c.r.Method == http.MethodDelete {
-		return "delete a key with DELETE " + kvPath(key) + "; remove a member with DELETE /v1/members/" + member
-	}
-	return "write a key with PUT " + kvPath(key) + "; add a member with POST /v1/members"
 }
 
 // parseMemberID accepts `[1-9][0-9]*`. It rejects leading zeros, because 010 may mean 8. A number with more than 64
@@ -72,102 +54,22 @@ func parseMemberID(s string) (uint64, bool) {
 	return id, err == nil || errors.Is(err, strconv.ErrRange)
 }
 
-// ParseNewMember returns the member that POST /{id} adds. The body is its peer URL.
-func (c *Call) ParseNewMember() (api.MemberAdd, error) {
-	id, err := c.memberID()
-	if err != nil {
-		return api.MemberAdd{}, err
-	}
-	body, err := c.readText(maxPeerURLBytes)
-	if err != nil {
-		return api.MemberAdd{}, err
-	}
-	peerURL := string(bytes.TrimSpace(body)) // editors and echo append a line break
-	if err := frontend.CheckPeerURL(peerURL); err != nil {
-		return api.MemberAdd{}, &errs.Error{Err: err, Hint: c.classicHint(strconv.FormatUint(id, 10), "")}
-	}
-	return api.MemberAdd{ID: id, PeerURL: peerURL}, nil
+func (c memberCall) list() error {
+	return c.out.writeJSON(http.StatusOK, api.MemberList{Members: c.cluster.Members()})
 }
 
-// ParseRemoval returns the ID of the member to remove, and whether to remove it even if that puts the quorum at risk.
-func (c *Call) ParseRemoval() (id uint64, force bool, err error) {
-	id, err = c.memberID()
-	return id, c.opt.isOn(optForce), err
-}
-
-func (c *Call) removeMember() error {
-	id, force, err := c.ParseRemoval()
-	if err != nil {
-		return err
-	}
-	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.RemoveMember(ctx, id, force) })
-}
-
-// ChangeCluster calls change, subject to the request limits. For raftexample's calls, it returns errs.AmbiguousPath
-// instead if the member's ID is also the name of a key.
-func (c *Call) ChangeCluster(change func(context.Context) error) error {
-	c.audited = true
-	return c.req.ChangeCluster(func(ctx context.Context) error {
-		if err := c.checkNoKey(ctx); err != nil {
-			return err
-		}
-		return change(ctx)
-	})
-}
-
-// respondToChange calls ChangeCluster, and responds with 204 if it succeeds.
-func (c *Call) respondToChange(change func(context.Context) error) error {
-	if err := c.ChangeCluster(change); err != nil {
-		return err
-	}
-	c.WriteHeader(http.StatusNoContent)
-	return nil
-}
-
-// checkNoKey is for raftexample's calls that change the members. It returns an error if a key has the same name as the
-// member, because the client may have meant the key, unless it is not allowed to read it.
-func (c *Call) checkNoKey(ctx context.Context) error {
-	if !c.route.isClassic() {
-		return nil
-	}
-	key, err := c.key()
-	if err != nil {
-		return err
-	}
-	if c.req.CheckRead(record.SingleKey(key)) != nil {
-		return nil
-	}
-
-	_, _, err = c.api.backend.Get(ctx, key, frontend.ReadOptions{})
-	switch {
-	case errors.Is(err, errs.KeyNotFound):
-		return nil
-	case err != nil:
-		return &httpError{err: err, outcome: api.OutcomeNotApplied}
-	}
-	return &errs.Error{
-		Err:    errs.AmbiguousPath,
-		Hint:   c.classicHint(key, key),
-		Detail: "there is a key with this name, but " + c.r.Method + " /" + key + " changes the members",
-	}
-}
-
-func (c *Call) listMembers() error {
-	return c.writeJSON(http.StatusOK, api.MemberList{Members: c.api.backend.Members()})
-}
-
-func (c *Call) getLeader() error {
-	for _, m := range c.api.backend.Members() {
+func (c memberCall) getLeader() error {
+	for _, m := range c.cluster.Members() {
 		if m.Leader {
-			return c.writeJSON(http.StatusOK, api.Leader{ID: m.ID, PeerURLs: m.PeerURLs, ClientURL: m.ClientURL})
+			return c.out.writeJSON(http.StatusOK, api.Leader{ID: m.ID, PeerURLs: m.PeerURLs, ClientURL: m.ClientURL})
 		}
 	}
 	return errs.NoLeader
 }
 
-func (c *Call) addMember() error {
+func (c memberCall) add() error {
 	var m api.MemberAdd
-	_, err := c.readObject(map[string]any{"id": &m.ID, "peer_url": &m.PeerURL, "learner": &m.Learner}, "peer_url")
+	_, err := c.body.readObject(map[string]any{"id": &m.ID, "peer_url": &m.PeerURL, "learner": &m.Learner}, "peer_url")
 	if err != nil {
 		return err
 	}
@@ -176,9 +78,9 @@ func (c *Call) addMember() error {
 	}
 
 	var added api.Member
-	err = c.ChangeCluster(func(ctx context.Context) (err error) {
+	err = c.exec.changeCluster(func(ctx context.Context) (err error) {
 		var created bool
-		if added, created, err = c.api.backend.AddMember(ctx, m); err != nil {
+		if added, created, err = c.cluster.AddMember(ctx, m); err != nil {
 			return err
 		}
 		c.req.Target = strconv.FormatUint(added.ID, 10)
@@ -194,45 +96,63 @@ func (c *Call) addMember() error {
 		return err
 	}
 
-	c.w.Header()["Location"] = []string{"/v1/members/" + strconv.FormatUint(added.ID, 10)}
-	return c.writeJSON(http.StatusCreated, added)
+	c.out.header()["Location"] = []string{"/v1/members/" + strconv.FormatUint(added.ID, 10)}
+	return c.out.writeJSON(http.StatusCreated, added)
 }
 
-func (c *Call) updateMember() error {
-	id, err := c.memberID()
+func (c memberCall) remove() error {
+	id, err := c.id()
+	if err != nil {
+		return err
+	}
+	force := c.opt.isOn(optForce)
+	return c.respondToChange(func(ctx context.Context) error { return c.cluster.RemoveMember(ctx, id, force) })
+}
+
+func (c memberCall) update() error {
+	id, err := c.id()
 	if err != nil {
 		return err
 	}
 	var peerURL string
-	if _, err := c.readObject(map[string]any{"peer_url": &peerURL}, "peer_url"); err != nil {
+	if _, err := c.body.readObject(map[string]any{"peer_url": &peerURL}, "peer_url"); err != nil {
 		return err
 	}
 	if err := frontend.CheckPeerURL(peerURL); err != nil {
 		return err
 	}
-	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.UpdateMember(ctx, id, peerURL) })
+	return c.respondToChange(func(ctx context.Context) error { return c.cluster.UpdateMember(ctx, id, peerURL) })
 }
 
-func (c *Call) promoteMember() error {
-	id, err := c.memberID()
+func (c memberCall) promote() error {
+	id, err := c.id()
 	if err != nil {
 		return err
 	}
-	body, err := c.readBody(nil, maxJSONBytes)
+	body, err := c.body.read(nil, maxJSONBytes)
 	if err != nil {
 		return err
 	}
 	if len(bytes.TrimSpace(body)) != 0 {
 		return badRequest("the body must be empty")
 	}
-	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.PromoteMember(ctx, id) })
+	return c.respondToChange(func(ctx context.Context) error { return c.cluster.PromoteMember(ctx, id) })
 }
 
-func (c *Call) transferLeader() error {
+func (c memberCall) transferLeader() error {
 	var to uint64
-	if _, err := c.readObject(map[string]any{"to": &to}, "to"); err != nil {
+	if _, err := c.body.readObject(map[string]any{"to": &to}, "to"); err != nil {
 		return err
 	}
 	c.req.Target = strconv.FormatUint(to, 10)
-	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.TransferLeader(ctx, to) })
+	return c.respondToChange(func(ctx context.Context) error { return c.cluster.TransferLeader(ctx, to) })
+}
+
+// respondToChange calls change within the request limits, and responds with 204 if it succeeds.
+func (c memberCall) respondToChange(change func(context.Context) error) error {
+	if err := c.exec.changeCluster(change); err != nil {
+		return err
+	}
+	c.out.writeHeader(http.StatusNoContent)
+	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"pontoon/internal/base/errs"
 )
 
-// checkOrigin rejects changes that the web pages of other sites request through a user's browser, and does not let these
-// pages read responses. The consoles of the other members may do both, because they continue on this member when their
-// own stops. For them, it adds the headers of the CORS protocol.
+// checkOrigin rejects changes that the web pages of other sites request through a user's browser, and does not let
+// these pages read responses. The consoles of the other members may do both, because they continue on this member when
+// their own stops. For them, it adds the headers of the CORS protocol.
 func (c *Call) checkOrigin() error {
 	if c.onEtcdPort {
 		return c.checkEtcdPortOrigin()
@@ -26,7 +26,7 @@ func (c *Call) checkOrigin() error {
 		return nil
 	}
 
-	h := c.w.Header()
+	h := c.out.header()
 	h["Access-Control-Allow-Origin"] = origin // without Allow-Credentials, so browsers send no client certificate
 	h["Access-Control-Expose-Headers"] = []string{api.ClusterHeader}
 	if c.r.Method == http.MethodOptions {

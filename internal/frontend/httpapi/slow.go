@@ -17,12 +17,12 @@ func (c *Call) logIfSlow(took time.Duration) {
 	if !log.IsSlow(took) {
 		return
 	}
-	waits := c.route.waits || c.route.health || c.exports || c.opt.has(optPreferWait)
+	waits := c.route.waits || c.route.health || c.out.isExport || c.opt.has(optPreferWait)
 	if waits || !slices.Contains(knownMethods, c.r.Method) {
 		return
 	}
 
-	size, _ := strconv.Atoi(c.w.Header().Get("Content-Length")) // zero if the response is streamed
+	size, _ := strconv.Atoi(c.out.header().Get("Content-Length")) // zero if the response is streamed
 	log.Write(frontend.SlowRequest{
 		Call:  c.r.Method + " " + c.route.path,
 		Keys:  c.firstKeys(),
@@ -39,11 +39,11 @@ func (c *Call) firstKeys() record.Span {
 		key, _ := decodeKey(c.req.Target) // empty if the request is invalid
 		return record.SingleKey(key)
 	}
-	if c.command.Op != kv.OpTxn {
+	if c.exec.command.Op != kv.OpTxn {
 		return c.opt.span
 	}
 
-	txn := c.command.Txn
+	txn := c.exec.command.Txn
 	if len(txn.If) > 0 {
 		return keyOrSpan(txn.If[0].Key, txn.If[0].Span)
 	}

@@ -7,6 +7,8 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/history"
 	"pontoon/internal/data/kvjson"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 )
 
 // Changes are sent as events of an event stream (SSE, HTML standard, section 9.2) or as lines (NDJSON). Each has one
@@ -29,11 +31,14 @@ const (
 //
 // It belongs to one handler. It holds a buffer only while there is data to send.
 type changeStream struct {
-	c         *Call
+	req       *frontend.Request
+	out       *response
+	conn      *conns.Conn // nil in some tests
+	metrics   *httpMetrics
 	flusher   *http.ResponseController
 	sse, prev bool
 
-	buf     *[]byte // from httpAPI.buffers; may be nil
+	buf     *[]byte // from out.buffers; may be nil
 	unsent  bool    // data was written but not flushed
 	written int64   // bytes
 	events  int64   // since the last flush
@@ -45,11 +50,11 @@ type changeStream struct {
 // client must not resume here.
 func (s *changeStream) begin(event string, id, revision int64) {
 	if s.buf == nil {
-		s.buf = s.c.api.buffers.Get().(*[]byte)
+		s.buf = s.out.buffers.get()
 		*s.buf = (*s.buf)[:0]
 	}
-	s.c.pinData()
-	if err := s.c.req.StillAllowed(); err != nil && s.err == nil {
+	s.out.memory.pinData()
+	if err := s.req.StillAllowed(); err != nil && s.err == nil {
 		s.write() // ends with a complete message
 		s.err = err
 	}
@@ -127,12 +132,12 @@ func (s *changeStream) note(event string, id, revision int64, flags string) {
 
 // write passes the buffer to net/http, which sends it when it fills a packet.
 func (s *changeStream) write() {
-	if budget, held := s.c.claim.Held(); held > 0 {
-		defer s.c.conn.CloseIfStuck(budget)()
+	if budget, held := s.out.memory.claim.Held(); held > 0 {
+		defer s.conn.CloseIfStuck(budget)()
 	}
 	if s.err == nil {
 		var n int
-		n, s.err = s.c.w.Write(*s.buf)
+		n, s.err = s.out.w.Write(*s.buf)
 		s.written += int64(n)
 		s.unsent = true
 	}
@@ -145,16 +150,16 @@ func (s *changeStream) flush() {
 		if len(*s.buf) > 0 {
 			s.write()
 		}
-		s.c.api.putBuffer(s.buf)
+		s.out.buffers.put(s.buf)
 		s.buf = nil
 	}
 	if s.events > 0 {
-		s.c.api.metrics.watchEvents.Add(float64(s.events))
+		s.metrics.watchEvents.Add(float64(s.events))
 		s.events = 0
 	}
 	if s.unsent && s.err == nil {
 		s.err = s.flusher.Flush()
 	}
 	s.unsent = false
-	s.c.pin.Release()
+	s.out.memory.pin.Release()
 }

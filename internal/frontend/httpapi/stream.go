@@ -20,22 +20,22 @@ const (
 
 // reserveStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets
 // the stream, because a response would need memory as well.
-func (c *Call) reserveStream() (release func()) {
-	principal, ok := c.req.Known()
+func (s *admission) reserveStream(r *http.Request) (release func()) {
+	principal, ok := s.req.Known()
 	if !ok {
-		return c.addUnidentified()
+		return s.addUnidentified()
 	}
 
-	a := c.api
-	size := streamSize(c.r)
-	if !a.limits.Memory.Streams.TryReserve(principal, size) {
-		a.limits.Refusals.Add(errs.LimitStreamMemory)
+	limits := s.req.Limits
+	size := streamSize(r)
+	if !limits.Memory.Streams.TryReserve(principal, size) {
+		limits.Refusals.Add(errs.LimitStreamMemory)
 		panic(http.ErrAbortHandler) // panic: net/http resets the stream; nothing was done
 	}
-	a.streams.Add(1)
+	s.shared.streams.Add(1)
 	return func() {
-		a.limits.Memory.Streams.Release(principal, size)
-		a.streams.Add(-1)
+		limits.Memory.Streams.Release(principal, size)
+		s.shared.streams.Add(-1)
 	}
 }
 
@@ -53,11 +53,11 @@ func streamSize(r *http.Request) int64 {
 
 // addUnidentified counts an HTTP/2 request of an unidentified client, until the caller calls release. Above
 // maxUnidentified, the connection with the oldest such request is closed: it belongs to a client that does not read.
-func (c *Call) addUnidentified() (release func()) {
+func (s *admission) addUnidentified() (release func()) {
 	ended := new(atomic.Bool)
-	if conn := c.conn; conn != nil {
-		refusals := c.api.limits.Refusals // the function below must not keep the call in memory
-		c.api.unidentified.Add(func() {
+	if conn := s.conn; conn != nil {
+		refusals := s.req.Limits.Refusals // the function below must not keep the call in memory
+		s.shared.unidentified.Add(func() {
 			if !ended.Load() {
 				refusals.Add(errs.LimitUnidentified)
 				_ = conn.Close() // the client has not read its response

@@ -3,10 +3,12 @@ package httpapi
 import (
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend"
 )
 
 // Proxies change some paths: they merge slashes, and resolve dots. So a client can leave the key or the name out of the
@@ -19,8 +21,8 @@ var targetOptions = map[string]string{
 	"/v1/tokens/{name}": "name",
 }
 
-// resolveTarget moves the key or the name from the query to c.req.Target, if the path has none. A second one stays in the
-// query, where it is an unknown option.
+// resolveTarget moves the key or the name from the query to c.req.Target, if the path has none. A second one stays in
+// the query, where it is an unknown option.
 //
 // A key that needs the query gets one spelling, even if it came in the path. Other paths keep theirs, because it is
 // part of an idempotency key's fingerprint, on which members of all versions must agree.
@@ -39,7 +41,7 @@ func (c *Call) resolveTarget() error {
 }
 
 func (c *Call) takeTargetFromQuery(option string) error {
-	pieces := strings.Split(c.r.URL.RawQuery, "&")
+	pieces := strings.Split(c.opt.query, "&")
 	i := slices.IndexFunc(pieces, func(piece string) bool { return strings.HasPrefix(piece, option+"=") })
 	if i < 0 {
 		return nil
@@ -49,9 +51,24 @@ func (c *Call) takeTargetFromQuery(option string) error {
 		return badRequest("query option " + errs.Quote(pieces[i]) + " is not valid percent-encoding")
 	}
 	c.req.Target = escapePath(name)
-
-	c.r = new(*c.r) // a handler must not modify its request
-	c.r.URL = new(*c.r.URL)
-	c.r.URL.RawQuery = strings.Join(slices.Delete(pieces, i, i+1), "&")
+	c.opt.query = strings.Join(slices.Delete(pieces, i, i+1), "&")
 	return nil
+}
+
+// targetKey returns the key in the path.
+func targetKey(req *frontend.Request) (string, error) {
+	key, err := decodeKey(req.Target)
+	switch {
+	case err != nil:
+		return "", err
+	case key == "":
+		return "", errs.EmptyKey
+	case len(key) > req.Limits.MaxKeyBytes:
+		return "", &errs.Error{
+			Err: errs.KeyTooLong,
+			Detail: "the key has " + strconv.Itoa(len(key)) +
+				" bytes; the limit is " + strconv.Itoa(req.Limits.MaxKeyBytes),
+		}
+	}
+	return key, nil
 }

@@ -2,46 +2,48 @@ package httpapi
 
 import (
 	"fmt"
-	"math"
 	"slices"
-	"strconv"
 
 	"pontoon/api"
-	"pontoon/internal/base/errs"
-	"pontoon/internal/base/strictjson"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/kvjson"
-	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
 
-// Limits of a transaction.
-const (
-	maxTxnOps      = 128 // of both branches together
-	maxTxnCompares = 128
-)
+// txnCall is a request for POST /v1/txn.
+type txnCall struct {
+	req   *frontend.Request
+	body  *requestBody
+	exec  *executor
+	out   *response
+	store frontend.Store
+}
 
-// serveTxn serves POST /v1/txn. A transaction is a single command.
-func (c *Call) serveTxn() error {
-	txn, res, err := c.runTxn()
+func newTxnCall(c *Call) txnCall {
+	return txnCall{req: &c.req, body: &c.body, exec: &c.exec, out: &c.out, store: c.api.backend}
+}
+
+// serve executes the transaction as a single command.
+func (c txnCall) serve() error {
+	txn, res, err := c.run()
 	if err != nil {
 		return err
 	}
 
-	c.setRevision(res.Revision)
-	p := c.startPieces(headerJSON)
+	c.out.setRevision(res.Revision)
+	p := c.out.startPieces(headerJSON)
 	p.txnResult(txn, &res)
 	p.done()
 	return nil
 }
 
-// runTxn reads and executes a transaction. The result refers to memory of the state.
-func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
-	body, err := c.readText(c.api.limits.MaxTxnBytes)
+// run reads and executes a transaction. The result refers to memory of the state.
+func (c txnCall) run() (*kv.Txn, kv.Result, error) {
+	body, err := c.body.readText(c.req.Limits.MaxTxnBytes)
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
-	txn, err := decodeTxn(body, &c.api.limits)
+	txn, err := decodeTxn(body, c.req.Limits)
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
@@ -49,13 +51,13 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	// Storing the results of clients that can only read would add entries to the log. A write always keeps its
 	// idempotency key, because this member may not know yet that the client has been granted write access.
 	if !command.ReadOnly() || c.req.CanWrite() {
-		command.IdempotencyKey = c.idempotencyKey(body)
+		command.IdempotencyKey = c.exec.idempotencyKey(body)
 	}
 
 	var res kv.Result
 	if command.ReadOnly() {
-		err = c.readReserved(func() (err error) {
-			res, err = c.readTxn(command)
+		err = c.out.memory.readReserved(func() (err error) {
+			res, err = c.read(command)
 			return err
 		})
 		return txn, res, err
@@ -63,28 +65,28 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	if err := c.reserveResult(txn); err != nil {
 		return nil, kv.Result{}, err
 	}
-	res, err = c.execute(command)
+	res, err = c.exec.execute(command)
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
-	c.countResponse(txnBytes(&res))
+	c.out.memory.count(txnBytes(&res))
 	return txn, res, nil
 }
 
-// readTxn executes a read-only transaction within readReserved.
-func (c *Call) readTxn(command kv.Command) (kv.Result, error) {
-	n, err := c.txnMemory(command.Txn)
+// read executes a read-only transaction within readReserved.
+func (c txnCall) read(command kv.Command) (kv.Result, error) {
+	n, err := c.memory(command.Txn)
 	if err != nil {
 		return kv.Result{}, err
 	}
-	if err := c.coverResponse(n); err != nil {
+	if err := c.out.memory.cover(n); err != nil {
 		return kv.Result{}, err
 	}
-	res, err := c.execute(command)
+	res, err := c.exec.execute(command)
 	if err != nil {
 		return kv.Result{}, err
 	}
-	if err := c.coverResponse(n + txnBytes(&res)); err != nil {
+	if err := c.out.memory.cover(n + txnBytes(&res)); err != nil {
 		return kv.Result{}, err
 	}
 	return res, nil
@@ -98,302 +100,30 @@ func txnBytes(res *kv.Result) (n int64) {
 	return n
 }
 
-// txnMemory is like frontend.Request.TxnMemory, but returns 0 if the transaction is too small to need an estimate.
-func (c *Call) txnMemory(txn *kv.Txn) (int64, error) {
+// memory is like frontend.Request.TxnMemory, but returns 0 if the transaction is too small to need an estimate.
+func (c txnCall) memory(txn *kv.Txn) (int64, error) {
 	cost := txn.Cost()
 	if cost.Low() {
 		return 0, nil
 	}
-	return c.req.TxnMemory(c.api.backend, cost)
+	return c.req.TxnMemory(c.store, cost)
 }
 
 // reserveResult reserves the memory for the entries that a transaction will return, without their values.
-func (c *Call) reserveResult(txn *kv.Txn) error {
+func (c txnCall) reserveResult(txn *kv.Txn) error {
 	isGet := func(op kv.TxnOp) bool { return op.Op == kv.OpGet }
 	if !slices.ContainsFunc(txn.Then, isGet) && !slices.ContainsFunc(txn.Else, isGet) {
 		return nil
 	}
-	if !c.api.limits.Memory.Responses.TryReserve(c.req.Principal(), 0) { // see countResponse
-		return c.responseLimitError()
+	if !c.req.Limits.Memory.Responses.TryReserve(c.req.Principal(), 0) { // see responseMemory.count
+		return c.out.memory.limitError()
 	}
 
-	n, err := c.txnMemory(txn)
+	n, err := c.memory(txn)
 	if err != nil {
 		return err
 	}
-	return c.reserveResponse(n, true)
-}
-
-// txnReader parses a transaction. The values are parts of the body, and become invalid with its buffer.
-type txnReader struct {
-	*kvjson.Reader
-	limits *frontend.Limits
-	ops    int // in both branches
-}
-
-// decodeTxn parses the body of a transaction.
-func decodeTxn(body []byte, limits *frontend.Limits) (*kv.Txn, error) {
-	r := txnReader{Reader: kvjson.NewReader(body), limits: limits}
-	txn := &kv.Txn{}
-	_, err := r.Object(txnFields, func(name string) (err error) {
-		switch name {
-		case "if":
-			txn.If, err = r.compares()
-		case "then":
-			txn.Then, err = r.branch(name)
-		case "else":
-			txn.Else, err = r.branch(name)
-		}
-		return err
-	})
-	return txn, err
-}
-
-var (
-	txnFields     = strictjson.Fields{"if", "then", "else"}
-	compareFields = strictjson.Fields{
-		"key", "key_b64", "prefix", "prefix_b64",
-		"op", "mod_revision", "create_revision", "version", "value", "value_b64", "exists",
-	}
-	opFields  = strictjson.Fields{"put", "delete", "get"}
-	putFields = strictjson.Fields{
-		"key", "key_b64", "value", "value_b64", "ttl", "lease", "expires", "create_revision", "mod_revision", "version",
-	}
-	deleteFields = strictjson.Fields{
-		"key", "key_b64", "prefix", "prefix_b64", "start", "start_b64", "end", "end_b64", "all",
-	}
-	getFields = slices.Concat(deleteFields, strictjson.Fields{"limit", "keys"})
-)
-
-var operators = map[string]kv.CompareOp{"=": kv.Equal, "!=": kv.NotEqual, "<": kv.Less, ">": kv.Greater}
-
-func (r *txnReader) compares() (all []kv.Compare, err error) {
-	err = r.Array(func(i int) error {
-		if i == maxTxnCompares {
-			return r.Invalid("more than " + strconv.Itoa(maxTxnCompares) + " comparisons")
-		}
-		c, err := r.compare()
-		all = append(all, c)
-		return err
-	})
-	return all, err
-}
-
-func (r *txnReader) compare() (kv.Compare, error) {
-	c := kv.Compare{Op: kv.Equal}
-	number := func(target kv.Target) (err error) {
-		c.Target = target
-		c.Number, err = r.Integer(0, math.MaxInt64)
-		return err
-	}
-	seen, err := r.Object(compareFields, func(name string) (err error) {
-		switch name {
-		case "key", "key_b64":
-			c.Key, err = r.Key(name == "key_b64", r.limits.MaxKeyBytes)
-		case "prefix", "prefix_b64":
-			var prefix string
-			prefix, err = r.Bound(name == "prefix_b64", r.limits.MaxKeyBytes)
-			c.Span = record.Prefix(prefix)
-		case "op":
-			c.Op, err = r.operator()
-		case "mod_revision":
-			err = number(kv.TargetModRevision)
-		case "create_revision":
-			err = number(kv.TargetCreateRevision)
-		case "version":
-			err = number(kv.TargetVersion)
-		case "value", "value_b64":
-			c.Target = kv.TargetValue
-			c.Value, err = r.Value(name == "value_b64", r.limits.MaxValueBytes)
-		case "exists":
-			c.Target = kv.TargetExists
-			var exists bool
-			exists, err = r.Bool()
-			if exists {
-				c.Number = 1
-			}
-		}
-		return err
-	})
-	if err != nil {
-		return c, err
-	}
-
-	if err := r.OneOf(seen, "key", "key_b64", "prefix", "prefix_b64"); err != nil {
-		return c, err
-	}
-	if err := r.OneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists"); err != nil {
-		return c, err
-	}
-	if c.Target == kv.TargetExists && c.Op != kv.Equal && c.Op != kv.NotEqual {
-		return c, r.Invalid(`exists supports only "=" and "!="`)
-	}
-	return c, nil
-}
-
-func (r *txnReader) operator() (kv.CompareOp, error) {
-	s, err := r.Text()
-	if err != nil {
-		return 0, err
-	}
-	if op, ok := operators[string(s)]; ok {
-		return op, nil
-	}
-	return 0, r.Expected(`"=", "!=", "<" or ">"`, string(s))
-}
-
-// branch parses the operations in `then` or `else`. It rejects an operation that would undo an earlier one, because a
-// revision has at most one change per key.
-func (r *txnReader) branch(name string) (ops []kv.TxnOp, err error) {
-	place := func(i int) string { return fmt.Sprintf("%s[%d]", name, i) }
-	err = r.Array(func(int) error {
-		r.ops++
-		if r.ops > maxTxnOps {
-			return r.Invalid("more than " + strconv.Itoa(maxTxnOps) + " operations in then and else together")
-		}
-		op, err := r.op()
-		if err != nil {
-			return err
-		}
-
-		for j := range ops {
-			switch earlier := &ops[j]; {
-			case earlier.Op != kv.OpPut:
-			case op.Op == kv.OpPut && op.Key == earlier.Key:
-				return r.Invalid("duplicate put of key " + errs.Quote(op.Key) + ", already in " + place(j))
-			case op.Op == kv.OpDeleteRange && op.Span.Contains(earlier.Key):
-				return r.Invalid("delete of key " + errs.Quote(earlier.Key) + " after its put in " + place(j) +
-					"; to replace a key, delete it first")
-			}
-		}
-		ops = append(ops, op)
-		return nil
-	})
-	return ops, err
-}
-
-func (r *txnReader) op() (op kv.TxnOp, err error) {
-	seen, err := r.Object(opFields, func(name string) (err error) {
-		switch name {
-		case "put":
-			op, err = r.put()
-		case "delete":
-			op, err = r.spanOp(kv.OpDeleteRange, deleteFields)
-		case "get":
-			op, err = r.spanOp(kv.OpGet, getFields)
-		}
-		return err
-	})
-	if err != nil {
-		return op, err
-	}
-	return op, r.OneOf(seen, opFields...)
-}
-
-func (r *txnReader) put() (kv.TxnOp, error) {
-	op := kv.TxnOp{Op: kv.OpPut}
-	seen, err := r.Object(putFields, func(name string) (err error) {
-		switch name {
-		case "key", "key_b64":
-			op.Key, err = r.Key(name == "key_b64", r.limits.MaxKeyBytes)
-		case "value", "value_b64":
-			op.Value, err = r.Value(name == "value_b64", r.limits.MaxValueBytes)
-		case "ttl":
-			op.TTL, err = r.TTL()
-		case "lease":
-			op.Lease, err = r.Lease()
-		case "expires":
-			_, err = r.Time()
-		default: // revisions from a read are ignored, because a put creates its own
-			_, err = r.Integer(0, math.MaxInt64)
-		}
-		return err
-	})
-	if err != nil {
-		return op, err
-	}
-
-	if err := r.OneOf(seen, "key", "key_b64"); err != nil {
-		return op, err
-	}
-	if err := r.OneOf(seen, "value", "value_b64"); err != nil {
-		return op, err
-	}
-	if seen.Count("ttl", "lease") == 2 {
-		return op, r.Invalid("ttl and lease cannot be combined")
-	}
-	if seen.Count("expires") == 1 && seen.Count("lease") == 0 {
-		return op, r.Invalid("expires requires a lease; use ttl")
-	}
-	return op, nil
-}
-
-// spanOp parses a delete or a get.
-func (r *txnReader) spanOp(kind kv.Op, fields strictjson.Fields) (kv.TxnOp, error) {
-	op := kv.TxnOp{Op: kind}
-	if kind == kv.OpGet {
-		op.Limit = kv.AllTxnItems
-	}
-
-	var start, end, prefix, key string
-	var all bool
-	seen, err := r.Object(fields, func(name string) (err error) {
-		switch name {
-		case "key", "key_b64":
-			key, err = r.Key(name == "key_b64", r.limits.MaxKeyBytes)
-		case "prefix", "prefix_b64":
-			prefix, err = r.Bound(name == "prefix_b64", r.limits.MaxKeyBytes)
-		case "start", "start_b64":
-			start, err = r.Bound(name == "start_b64", r.limits.MaxKeyBytes)
-		case "end", "end_b64":
-			end, err = r.Key(name == "end_b64", r.limits.MaxKeyBytes)
-		case "all":
-			all, err = r.Bool()
-		case "limit":
-			var n int64
-			n, err = r.Integer(1, kv.MaxTxnItems)
-			op.Limit = int(n)
-		case "keys":
-			op.KeysOnly, err = r.Bool()
-		}
-		return err
-	})
-	if err != nil {
-		return op, err
-	}
-
-	switch {
-	case seen.Count("key", "key_b64") > 0:
-		op.Span = record.SingleKey(key)
-	case seen.Count("prefix", "prefix_b64") > 0:
-		op.Span = record.Prefix(prefix)
-	default:
-		op.Span = record.Span{Start: start, End: end}
-	}
-	return op, r.checkSpan(seen, op.Span, all)
-}
-
-// checkSpan checks that the keys are specified in exactly one way, and that all keys are selected only with "all":true.
-func (r *txnReader) checkSpan(seen strictjson.Seen, span record.Span, all bool) error {
-	forms := seen.Count("key", "key_b64") + seen.Count("prefix", "prefix_b64")
-	starts := seen.Count("start", "start_b64")
-	ends := seen.Count("end", "end_b64")
-	if starts+ends > 0 {
-		forms++
-	}
-
-	everything := span == record.Span{}
-	switch {
-	case forms > 1 || starts > 1 || ends > 1:
-		return r.Invalid("expected exactly one of key, prefix, or start and end")
-	case span.Empty():
-		return r.Invalid("no key can lie between start and end")
-	case everything && !all:
-		return r.Invalid(`no keys selected; set key, prefix, or start and end, or "all":true for all keys`)
-	case all && !everything:
-		return r.Invalid("all cannot be combined with key, prefix, start or end")
-	}
-	return nil
+	return c.out.memory.reserve(n)
 }
 
 // txnResult writes an api.TxnResult. It does not use encoding/json, which would process the results twice, because gets
@@ -411,7 +141,8 @@ func (p *pieces) txnResult(txn *kv.Txn, res *kv.Result) {
 func (p *pieces) opResult(op *kv.TxnOp, res *kv.OpResult) {
 	switch op.Op {
 	case kv.OpPut:
-		e := kvjson.ListEntry(&res.Entry, true) // the client has the value
+		const keysOnly = true // the client has the value
+		e := kvjson.ListEntry(&res.Entry, keysOnly)
 		p.buf = e.AppendJSON(append(p.buf, `{"put":`...))
 	case kv.OpDeleteRange:
 		p.buf = fmt.Appendf(p.buf, `{"delete":{"deleted":%d}`, res.Deleted)

@@ -294,7 +294,7 @@ func TestTxnResultRoundTrip(t *testing.T) {
 	}}}
 	txn := &kv.Txn{Else: []kv.TxnOp{{Op: kv.OpPut}, {Op: kv.OpDeleteRange}, {Op: kv.OpGet}, {Op: kv.OpGet, KeysOnly: true}}}
 	var got api.TxnResult
-	p := pieces{c: &Call{}}
+	p := pieces{}
 	p.txnResult(txn, &res)
 	text := p.buf
 	if err := json.Unmarshal(text, &got); err != nil {
@@ -366,7 +366,7 @@ func FuzzTxn(f *testing.F) {
 			return
 		}
 		var shape api.TxnResult
-		p := pieces{c: &Call{}}
+		p := pieces{}
 		p.txnResult(txn, &res)
 		text := p.buf
 		if err := json.Unmarshal(text, &shape); err != nil || shape.Results == nil {

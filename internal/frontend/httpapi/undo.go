@@ -19,10 +19,14 @@ import (
 	"pontoon/internal/frontend/undosource"
 )
 
-// undoCall is a request for /v1/undo. GET returns the plan, and POST applies it. Packages undosource and undo have the rules.
+// undoCall is a request for /v1/undo. GET returns the plan, and POST applies it. Packages undosource and undo have the
+// rules.
 type undoCall struct {
 	undosource.Finder
-	c *Call
+	body   *requestBody
+	backup backupBody
+	exec   *executor
+	out    *response
 
 	series   uint64 // see kv.Command.Series
 	reserved int    // bytes of memory for the current transaction
@@ -33,23 +37,23 @@ type undoCall struct {
 const maxExactInJSON = 1<<53 - 1
 
 // serveUndo serves GET and POST /v1/undo.
-func (c *Call) serveUndo() error {
-	u, err := c.newUndo()
+func serveUndo(c *Call) error {
+	u, err := newUndo(c)
 	if err != nil {
 		return err
 	}
-	if !c.mutates() && c.wantsNDJSON() {
-		return c.longRead(u.export)
+	if !c.mutates() && c.opt.accept().wantsNDJSON() {
+		return c.slots.longRead(u.export)
 	}
-	if err := c.longRead(u.run); err != nil {
+	if err := c.slots.longRead(u.run); err != nil {
 		return u.stopped(err)
 	}
 
 	if u.Apply != nil {
 		u.done.Skipped = int64(u.Plan.Leased.Count)
 		u.done.Kept = int64(u.Plan.Keep.Count)
-		c.setRevision(u.done.Revision)
-		return c.writeJSON(http.StatusOK, u.done)
+		c.out.setRevision(u.done.Revision)
+		return c.out.writeJSON(http.StatusOK, u.done)
 	}
 	if err := c.req.StillAllowed(); err != nil {
 		return err
@@ -57,17 +61,22 @@ func (c *Call) serveUndo() error {
 	if u.Plan.NotAtomic {
 		u.Plan.Series = 1 + rand.Int64N(maxExactInJSON)
 	}
-	c.setRevision(u.Plan.Base)
-	return c.writeJSON(http.StatusOK, u.Plan)
+	c.out.setRevision(u.Plan.Base)
+	return c.out.writeJSON(http.StatusOK, u.Plan)
 }
 
 // newUndo checks the options and the client's right to read the keys. The state machine checks the right to write them.
-func (c *Call) newUndo() (*undoCall, error) {
-	keys, err := c.selection()
+func newUndo(c *Call) (*undoCall, error) {
+	selected, err := c.opt.selection()
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkUndoOptions(keys); err != nil {
+	keys := selected.keys
+	var change undo.Range
+	if c.opt.has(optChange) {
+		change, _ = parseChange(c.opt.text(optChange)) // options.parse has checked it
+	}
+	if err := checkUndoOptions(&c.opt, keys, change); err != nil {
 		return nil, err
 	}
 	// A change has only the keys that the client may read, and the keys in a body are checked one by one.
@@ -78,25 +87,28 @@ func (c *Call) newUndo() (*undoCall, error) {
 		}
 	}
 
-	u := &undoCall{c: c, series: cmp.Or(uint64(c.opt.series), rand.Uint64())}
+	u := &undoCall{body: &c.body, backup: newBackupBody(c), exec: &c.exec, out: &c.out}
+	u.series = cmp.Or(uint64(c.opt.number(optSeries)), rand.Uint64())
 	u.Finder = undosource.Finder{
 		Request:        &c.req,
 		Store:          c.api.backend,
 		Backups:        c.api.backend.Backups(),
 		Log:            c.api.log,
-		StopCollecting: c.checkProgressAndHeap(),
-		Changes:        func(h history.History) (*undo.Log, error) { return c.changeLog(h, keys) },
+		StopCollecting: c.exec.checkProgressAndHeap(),
+		Changes: func(h history.History) (*undo.Log, error) {
+			return selected.log(&c.req, h, c.exec.checkProgressAndHeap())
+		},
 	}
 	u.Query = undosource.Query{
 		Keys:         keys,
-		Revision:     c.read.Revision,
+		Revision:     c.opt.read.Revision,
 		At:           c.opt.at,
-		Change:       c.opt.change,
-		BaseRevision: c.opt.base,
+		Change:       change,
+		BaseRevision: c.opt.number(optBase),
 		HasTimeout:   c.opt.has(optTimeout),
 	}
-	if len(keys) == 1 && len(c.opt.watchKeys) == 1 {
-		u.OnlyKey = c.opt.watchKeys[0]
+	if named := c.opt.texts(optWatchKey); len(keys) == 1 && len(named) == 1 {
+		u.OnlyKey = named[0]
 	}
 	if c.opt.isOn(optRestore) {
 		u.Body = u.fromBody()
@@ -105,10 +117,10 @@ func (c *Call) newUndo() (*undoCall, error) {
 	u.Delete = c.opt.isOn(optDelete)
 	u.Leases = c.opt.isOn(optLeased)
 	u.IfUnchanged = c.opt.isOn(optIfUnchanged)
-	u.Start = c.opt.start
+	u.Start = c.opt.text(optStart)
 	u.MaxBytes = c.api.limits.MaxTxnBytes
 	u.MaxMemory = c.api.limits.Memory.Requests.Limit / 4 // so that other requests keep working
-	u.Stop = c.checkProgress
+	u.Stop = c.exec.checkProgress
 	if c.mutates() && !c.opt.isOn(optDryRun) {
 		u.Reserve = u.reserve
 		u.Apply = u.apply
@@ -117,25 +129,24 @@ func (c *Call) newUndo() (*undoCall, error) {
 	return u, nil
 }
 
-func (c *Call) checkUndoOptions(keys undo.Selection) error {
-	o := &c.opt
+func checkUndoOptions(o *options, keys undo.Selection, change undo.Range) error {
 	switch {
 	case len(keys) == 0 && !o.has(optChange):
 		return badRequest("select a change, or keys, prefixes or patterns; match=* selects all keys")
-	case len(keys) == 0 && o.change.First < o.change.Last:
+	case len(keys) == 0 && change.First < change.Last:
 		return badRequest("a range of revisions includes the changes of all clients, so select keys, prefixes or patterns")
-	case o.has(optBase) && o.base < max(c.read.Revision, o.change.Last):
+	case o.has(optBase) && o.number(optBase) < max(o.read.Revision, change.Last):
 		return badRequest("query option base must not be lower than revision or change")
 	case o.isOn(optIfUnchanged) && !o.has(optBase):
 		return badRequest("query option if_unchanged requires base")
 	case o.has(optEvents) && !o.has(optChange):
 		return badRequest("query option events requires change")
-	case o.isOn(optLeased) && (!o.has(optChange) || c.wantsNDJSON()): // a saved plan would make the keys permanent
+	case o.isOn(optLeased) && (!o.has(optChange) || o.accept().wantsNDJSON()): // a saved plan would make the keys permanent
 		return badRequest("query option leased requires change, and cannot be used to save a plan")
 	case o.isOn(optRestore) && o.has(optIdempotency):
 		return badRequest("header Idempotency-Key cannot be combined with restore; a restore can simply be repeated")
 	}
-	return c.checkTime()
+	return o.checkTime()
 }
 
 func (u *undoCall) run() error {
@@ -153,7 +164,7 @@ func (u *undoCall) run() error {
 }
 
 func (u *undoCall) reserve(bytes int) error {
-	if err := u.c.reserveBody(bytes); err != nil {
+	if err := u.body.reserve(bytes); err != nil {
 		return err
 	}
 	u.reserved += bytes
@@ -164,13 +175,10 @@ var errChangedSincePlan = errors.New("a key has changed since the plan was made"
 
 // apply executes one transaction.
 func (u *undoCall) apply(txn *kv.Txn) error {
-	c := u.c
-	if c.bodyPending { // if the read deadline passes, HTTP/2 aborts the body, even while nothing is being read
-		c.setReadDeadline(time.Time{})
-	}
+	u.body.suspendDeadline()
 	command := kv.Command{Op: kv.OpTxn, Txn: txn, Series: u.series}
 	if !u.Plan.NotAtomic { // an idempotency key has one result; the conditions still prevent applying twice
-		command.IdempotencyKey = c.idempotencyKey(nil)
+		command.IdempotencyKey = u.exec.idempotencyKey(nil)
 	}
 
 	res, err := u.execute(command)
@@ -190,7 +198,7 @@ func (u *undoCall) apply(txn *kv.Txn) error {
 	u.done.Deleted += res.Txn.Deleted
 	u.done.Revision = res.Revision
 
-	err = c.resizeBody(-u.reserved)
+	err = u.body.resize(-u.reserved)
 	u.reserved = 0
 	return err
 }
@@ -204,16 +212,15 @@ const (
 // until their log entries and snapshots are released. As in an import, each attempt has its own deadline, unless the
 // request sets a timeout.
 func (u *undoCall) execute(command kv.Command) (kv.Result, error) {
-	c := u.c
 	start := time.Now()
 	for {
-		c.renewDeadline()
-		res, err := c.execute(command)
+		u.exec.renewDeadline()
+		res, err := u.exec.execute(command)
 		mayPass := errors.Is(err, errs.HeapLow) || errors.Is(err, errs.MemberFull)
 		if !mayPass || time.Since(start) >= maxHeapWait {
 			return res, err
 		}
-		if wait.Sleep(c.req.Context, heapWaitPause) != nil || c.checkProgress() != nil {
+		if wait.Sleep(u.Request.Context, heapWaitPause) != nil || u.exec.checkProgress() != nil {
 			return res, err
 		}
 	}
@@ -242,7 +249,7 @@ func (u *undoCall) stopped(err error) error {
 
 	failure.Detail = problem.Detail + "; " + progress
 	if errs.Find(failure.Err).Code == api.CodeInternal {
-		u.c.api.log.Error("an undo stopped before it was complete", zap.Error(err))
+		u.Log.Error("an undo stopped before it was complete", zap.Error(err))
 	}
 	response := &httpError{err: failure}
 	if applied > 0 {

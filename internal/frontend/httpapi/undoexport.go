@@ -9,17 +9,16 @@ import (
 // export sends the plan as a backup with one line for each key that the plan changes. A request with restore=true can
 // apply any of these lines later, without the history and without the base: each line names the version it replaces.
 func (u *undoCall) export() error {
-	c := u.c
 	source, err := u.Prepare()
 	if err != nil {
 		return err
 	}
-	if err := c.req.StillAllowed(); err != nil {
+	if err := u.Request.StillAllowed(); err != nil {
 		return err
 	}
 
-	c.setRevision(u.Base.Revision())
-	p := c.startPieces(headerNDJSON)
+	u.out.setRevision(u.Base.Revision())
+	p := u.out.startPieces(headerNDJSON)
 	end := api.Trailer{End: true, Revision: u.Plan.Revision}
 	u.Save = func(v undo.Version) error {
 		end.Items++
@@ -28,5 +27,5 @@ func (u *undoCall) export() error {
 		return p.err
 	}
 	err = u.Run(source)
-	return c.endExport(p, end, err)
+	return p.endExport(end, err, u.Log)
 }

@@ -38,7 +38,8 @@ func newClosedCluster(keys *importer.Import, tokens *tokenSet, revisions *revisi
 	return &closedCluster{request: request, keys: keys, tokens: tokens, revisions: revisions}
 }
 
-// acceptProtected leaves the check to finish, which can count the backup's tokens. Nobody can read the keys before that.
+// acceptProtected leaves the check to finish, which can count the backup's tokens. Nobody can read the keys before
+// that.
 func (c *closedCluster) acceptProtected() error { return nil }
 
 // begin supersedes all earlier restores.
@@ -96,9 +97,9 @@ func staysClosed(why, hint string) error {
 	return &errs.Error{Err: errs.BadRequest, Detail: "the cluster stays closed, because " + why, Hint: hint}
 }
 
-// waitUntilSafe keeps the cluster closed until old locks have expired; see frontend.RestoreWait. A fast restore must also
-// wait until the counter of kv.SkipTo has caught up with its revisions. No timeout counts this wait, because even the
-// longest one that a client may choose would hardly cover it.
+// waitUntilSafe keeps the cluster closed until old locks have expired; see frontend.RestoreWait. A fast restore must
+// also wait until the counter of kv.SkipTo has caught up with its revisions. No timeout counts this wait, because even
+// the longest one that a client may choose would hardly cover it.
 func (c *closedCluster) waitUntilSafe(written int64) error {
 	locksEnd := c.request.Access.Started.Add(frontend.RestoreWait())
 	d := max(time.Until(locksEnd), time.Until(c.revisions.caughtUp(written)))

@@ -103,8 +103,8 @@ func (s *tokenSet) givesEveryoneControl(t *kv.SavedToken) bool {
 	return isSecured && (hasWideRights || hasRole)
 }
 
-// dropUncheckedPasswords keeps this cluster from accepting passwords that the backup's cluster never did. It must follow
-// the entries, because only they show whether that cluster had a secret: they are then protected.
+// dropUncheckedPasswords keeps this cluster from accepting passwords that the backup's cluster never did. It must
+// follow the entries, because only they show whether that cluster had a secret: they are then protected.
 func (s *tokenSet) dropUncheckedPasswords(protected bool) {
 	who := s.client.Access
 	if who.Root == nil && !who.Tokens.NeedsToken() { // users cannot log in
