@@ -46,11 +46,9 @@ func TestMovedPeersAreFoundByName(t *testing.T) {
 	want := slices.Clone(cfg.Cluster)
 	want[2].ID = 3
 
-	s := &Starter{Cfg: &cfg, RejectWebPages: unprotected, Reopen: func() error { return nil }}
 	members := []membership.Member{{ID: 2, Name: "a"}, {ID: 3, Name: "c"}, {ID: 4, Name: "d"}, {ID: cfg.ID, Name: "b"}}
-	must(t, s.findMovedByName(&membership.Table{Members: members}))
-	if !slices.Equal(cfg.Cluster, want) {
-		t.Errorf("the members are %v, want %v", cfg.Cluster, want)
+	if got := withIDsOfNames(&cfg, &membership.Table{Members: members}); !slices.Equal(got, want) {
+		t.Errorf("the members are %v, want %v", got, want)
 	}
 }
 
