@@ -55,7 +55,7 @@ func (p Program) Run(args []string) int {
 	case errors.Is(err, config.ErrHelp):
 		return p.Run([]string{"help"})
 	case err != nil:
-		fmt.Fprintln(os.Stderr, "pontoon:", strings.TrimPrefix(err.Error(), "usage: ")+Order(args))
+		fmt.Fprintln(os.Stderr, "pontoon:", err.Error()+Order(args))
 		return 2
 	}
 	return p.runMember(cfg)
@@ -70,7 +70,7 @@ func (p Program) runMember(cfg config.Config) int {
 	}
 	defer func() { _ = log.Sync() }() // fails only if the output is blocked
 
-	for _, w := range cfg.Warnings {
+	for _, w := range cfg.AllWarnings() {
 		log.Warn(w)
 	}
 	zap.RedirectStdLog(log.Logger) // libraries must not write to standard error themselves
@@ -86,7 +86,7 @@ func memberExitCode(err error, log *logging.Log) int {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return 0
 	}
-	log.Last("pontoon: " + strings.ReplaceAll(strings.TrimPrefix(err.Error(), "usage: "), "\n", "; "))
+	log.Last("pontoon: " + strings.ReplaceAll(err.Error(), "\n", "; "))
 	switch {
 	case errors.Is(err, config.ErrUsage):
 		return 2

@@ -27,7 +27,7 @@ func TestEtcdInstallerSettings(t *testing.T) {
 	} {
 		c, err := parseAsEtcd(args)
 		ignored := ""
-		for _, warning := range c.Warnings {
+		for _, warning := range c.AllWarnings() {
 			if list, ok := strings.CutPrefix(warning, "these etcd settings are ignored: "); ok {
 				ignored = list
 			}

@@ -94,13 +94,13 @@ func checkOwner(dir, name string, info fs.FileInfo, created func() *syscall.Stat
 		if holdsData(dir) {
 			command = "chmod -R u+rwX,go-rwx " + quoteTree(dir)
 		}
-		return fmt.Errorf("%w: every user of this machine can create files in %s: %s", config.ErrUsage, name, command)
+		return config.AsUsage(fmt.Errorf("every user of this machine can create files in %s: %s", name, command))
 	case owner != 0 && int(owner) != self && owner != created().Uid:
 		other := &OwnerError{Path: name, Owner: int(owner)}
 		if holdsData(dir) {
 			other.Dir = dir
 		}
-		return fmt.Errorf("%w: %w", config.ErrUsage, other)
+		return config.AsUsage(other)
 	}
 	return nil
 }

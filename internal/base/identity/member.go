@@ -57,7 +57,7 @@ func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, e
 			CipherSuites:    c.CipherSuites,
 		})
 		if err != nil {
-			return nil, fmt.Errorf("%w: %w", config.ErrUsage, err)
+			return nil, config.AsUsage(err)
 		}
 		id.warn(id.current.Load().verify(time.Now(), id.ForPeers && len(c.Cluster) > 1))
 		return id, nil

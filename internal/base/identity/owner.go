@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/host"
@@ -57,7 +56,7 @@ func OwnerWarning(b config.Behavior, err error) string {
 func CheckNextStart(c *config.Config, created fs.FileInfo, ids ...*Identity) error {
 	err := recheckDataDir(c.FlagDataDir(), created)
 	if errors.Is(err, config.ErrUsage) && OwnerWarning(c.Behavior, err) == "" {
-		return errors.New(strings.TrimPrefix(err.Error(), config.ErrUsage.Error()+": "))
+		return err
 	}
 	for _, id := range ids {
 		if id == nil {

@@ -40,7 +40,7 @@ func CheckFlags(ctx context.Context, c *config.Config) error {
 		err = errors.New("--backup-dir must be a directory or s3://BUCKET/PREFIX")
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", config.ErrUsage, err)
+		return config.AsUsage(err)
 	}
 	return nil
 }

@@ -37,11 +37,11 @@ func damaged(format string, args ...any) error {
 }
 
 // environmentHint says what to do about an error of the environment.
-func environmentHint(err error) string {
+func environmentHint(err error) error {
 	if NoRoom(err) {
-		return noRoomHint
+		return errFreeSpace
 	}
-	return unreadableHint
+	return errors.New(unreadableHint)
 }
 
 const unreadableHint = "the data may be intact: fix this and restart; if the disk has failed permanently and a " +
@@ -50,7 +50,7 @@ const unreadableHint = "the data may be intact: fix this and restart; if the dis
 
 // unreadable returns the error with which a member refuses to start after an error of the environment.
 func unreadable(cause error) error {
-	return fmt.Errorf("%w: %w; %s", ErrRefused, cause, environmentHint(cause))
+	return fmt.Errorf("%w: %w; %w", ErrRefused, cause, environmentHint(cause))
 }
 
 // isEnvironmentError reports whether err contains a failed system call that says nothing about the content of a file,

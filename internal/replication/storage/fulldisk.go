@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -23,14 +22,15 @@ func NoRoom(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-const noRoomHint = "free some space on the disk (bytes or inodes; see df and df -i)"
+// errFreeSpace is the advice for a full disk. It is an error, so that errors.Is shows whether it has been given.
+var errFreeSpace = errors.New("free some space on the disk (bytes or inodes; see df and df -i)")
 
 // AddNoRoomHint returns err with the advice to free space if a full disk has caused it, and unchanged otherwise.
 func AddNoRoomHint(err error) error {
-	if !NoRoom(err) || strings.Contains(err.Error(), noRoomHint) {
+	if !NoRoom(err) || errors.Is(err, errFreeSpace) {
 		return err
 	}
-	return fmt.Errorf("%w; %s", err, noRoomHint)
+	return fmt.Errorf("%w; %w", err, errFreeSpace)
 }
 
 // Open deletes the spare file, and the last step of startup writes it again.

@@ -93,7 +93,7 @@ func (s *Store) Load() (*Loaded, error) {
 	}
 	// The member will acknowledge what it reads here, so that must be on disk, and not only in the page cache.
 	if err := s.flushLog(); err != nil {
-		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, environmentHint(err))
+		return nil, fmt.Errorf("%w: sync log: %w; %w", ErrDisk, err, environmentHint(err))
 	}
 
 	loaded, content, err := s.readOldest()
@@ -103,7 +103,7 @@ func (s *Store) Load() (*Loaded, error) {
 	s.removeLeftovers(loaded.Snap.Index) // first, because opening the log needs space
 
 	if err := content.clearTornTail(); err != nil {
-		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, environmentHint(err))
+		return nil, fmt.Errorf("%w: open log: %w; %w", ErrDisk, err, environmentHint(err))
 	}
 	if content.incomplete {
 		s.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", s.LogDir()))

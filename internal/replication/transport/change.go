@@ -33,6 +33,7 @@ type changeResponse struct {
 // Members or commands also compare these texts, which therefore must not change either:
 //   - "incompatible version" and "cluster ID mismatch": rafthttp reads them from responses with status 412.
 //   - identity.OnlyTLS: members and commands use it to recognize a port that requires TLS.
+//   - errNoSnapshot: members use it to recognize a peer that responds, but cannot identify itself yet.
 //
 // When a member joins, it compares no texts, only status codes and fields of ClusterInfo.
 var refusals = []struct {

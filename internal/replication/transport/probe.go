@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -91,7 +90,7 @@ func (t *Transport) probeURL(ctx context.Context, url string, id uint64) error {
 	client.dialTimeout = probeDialTimeout
 	info, err := client.query(ctx, call{method: http.MethodGet, url: url + InfoPath})
 	switch {
-	case err != nil && strings.HasSuffix(err.Error(), waitingForSnapshot):
+	case errors.Is(err, errNoSnapshot):
 		return nil // a member has responded, but cannot identify itself yet
 	case err != nil:
 		return err
