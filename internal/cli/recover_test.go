@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/etcdsnap"
@@ -48,7 +49,7 @@ func newMemberFiles(t *testing.T, voters uint64, data *kv.State) *memberFiles {
 	}
 	m.must(os.MkdirAll(filepath.Join(m.dir, "member", "snap"), 0o700))
 	var err error
-	m.disk, err = storage.Open(filepath.Join(m.dir, "member", "pontoon"), 1, zap.NewNop())
+	m.disk, err = storage.Open(filepath.Join(m.dir, "member", "pontoon"), 1, flagname.Pontoon, zap.NewNop())
 	m.must(err)
 	m.must(m.disk.Bootstrap(1, membership.New("x", peers, nil), data))
 	_, err = m.disk.Load()

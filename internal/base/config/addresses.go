@@ -40,8 +40,8 @@ func (c *Config) LoopbackAdvice() string {
 		return ""
 	case c.V1OnEtcdPorts:
 		return "use 0.0.0.0 as the host in --listen-client-urls"
-	case c.ClientFlag == "--listen-client":
-		return "omit the host in --listen-client"
+	case c.ClientFlag == c.Flag("listen-client"):
+		return "omit the host in " + c.ClientFlag
 	}
 	return "set PONTOON_SECRET_FILE or, for development, PONTOON_INSECURE=true"
 }
@@ -51,7 +51,7 @@ func (c *Config) PeerPorts() []Endpoint {
 	if !c.TLSByScheme {
 		return []Endpoint{{Addr: c.ListenPeer, Flag: c.PeerFlag, TLS: c.PeerTLS()}}
 	}
-	return c.endpoints(c.ListenPeer, c.PeerFlag, "--listen-peer-urls", c.PeerTLS())
+	return c.endpoints(c.ListenPeer, Endpoint{Flag: c.PeerFlag, TLS: c.PeerTLS()})
 }
 
 // ListensWithSchemeOf reports whether one of the peer ports accepts the scheme of url. Members never connect to
@@ -74,15 +74,17 @@ func (c *Config) ServesPeerURL(url string) bool {
 
 // EtcdPorts returns the ports of etcd's API.
 func (c *Config) EtcdPorts() []Endpoint {
-	return c.endpoints(c.ListenEtcd, "--listen-etcd", "--listen-client-urls", c.Secure())
+	return c.endpoints(c.ListenEtcd, Endpoint{Flag: c.Flag("listen-etcd"), TLS: c.Secure()})
 }
 
 // HealthPorts returns the ports for health checks and metrics.
 func (c *Config) HealthPorts() []Endpoint {
-	return c.endpoints(c.ListenHealth, "--listen-health", "--listen-metrics-urls", false)
+	return c.endpoints(c.ListenHealth, Endpoint{Flag: c.Flag("listen-health")})
 }
 
-func (c *Config) debugPort() Endpoint { return Endpoint{Addr: c.ListenDebug, Flag: "--listen-debug"} }
+func (c *Config) debugPort() Endpoint {
+	return Endpoint{Addr: c.ListenDebug, Flag: c.Flag("listen-debug")}
+}
 
 // ClientPorts returns the total number of ports for both APIs. These ports share memory and file descriptors.
 func (c *Config) ClientPorts() int {
@@ -92,12 +94,16 @@ func (c *Config) ClientPorts() int {
 	return len(c.EtcdPorts()) + 1
 }
 
-// endpoints splits a list of addresses. With TLSByScheme, they are URLs, and each has its own scheme.
-func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {
+// endpoints returns a copy of template for each address in a list. With TLSByScheme, the addresses are URLs, and the
+// scheme of each overrides the template.
+func (c *Config) endpoints(list string, template Endpoint) (all []Endpoint) {
 	for _, addr := range splitList(list) {
-		e := Endpoint{Addr: addr, Flag: flag, TLS: secure}
+		e := template
+		e.Addr = addr
 		if _, rest, isURL := strings.Cut(addr, "://"); c.TLSByScheme && isURL {
-			e = Endpoint{Addr: rest, Flag: etcdFlag, TLS: isHTTPS(addr), Socket: isSocket(addr)}
+			e.Addr = rest
+			e.TLS = isHTTPS(addr)
+			e.Socket = isSocket(addr)
 		}
 		all = append(all, e)
 	}
@@ -110,25 +116,25 @@ func splitList(list string) []string { return strings.Fields(strings.ReplaceAll(
 // completeAddresses determines where to listen, and checks all addresses.
 func (c *Config) completeAddresses() error {
 	if c.Port < 0 || c.Port > 65535 {
-		return usageError("--port must be between 0 and 65535, not %d", c.Port)
+		return usageError("%s must be between 0 and 65535, not %d", c.Flag("port"), c.Port)
 	}
 
-	c.ClientFlag = "--listen-client"
+	c.ClientFlag = c.Flag("listen-client")
 	if c.ListenClient == "" && !c.V1OnEtcdPorts {
 		host := "127.0.0.1"
 		if c.Secure() || c.Insecure {
 			host = "" // all interfaces
 		}
-		c.ClientFlag = "--port"
+		c.ClientFlag = c.Flag("port")
 		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
 	}
 
-	c.PeerFlag = "--listen-peer"
+	c.PeerFlag = c.Flag("listen-peer")
 	if c.ListenPeer == "" {
-		c.PeerFlag = "--cluster"
+		c.PeerFlag = c.Flag("cluster")
 		u, err := url.Parse(c.PeerURL())
 		if err != nil {
-			return usageError("--cluster: %v", err)
+			return usageError("%s: %v", c.PeerFlag, err)
 		}
 		host := u.Hostname()
 		if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
@@ -163,8 +169,8 @@ func (c *Config) checkPorts() error {
 		}
 	}
 	if c.ListenDebug != "" && !IsLoopback(c.ListenDebug) && !c.Insecure {
-		return usageError("--listen-debug %s: this address is reachable from other machines and exposes all data "+
-			"without a token; use a loopback address such as 127.0.0.1:6060", c.ListenDebug)
+		return usageError("%s %s: this address is reachable from other machines and exposes all data "+
+			"without a token; use a loopback address such as 127.0.0.1:6060", c.Flag("listen-debug"), c.ListenDebug)
 	}
 	return nil
 }
@@ -232,22 +238,22 @@ func (e Endpoint) checkSyntax() error {
 func (c *Config) checkAdvertised() error {
 	if c.AdvertiseClient != "" {
 		if _, err := membership.ParseURL(c.AdvertiseClient); err != nil {
-			return usageError("--advertise-client: %v", err)
+			return usageError("%s: %v", c.Flag("advertise-client"), err)
 		}
 	}
 	for _, u := range c.AdvertiseEtcd {
 		if _, err := membership.ParseURL(u); err != nil {
-			return usageError("--advertise-etcd: %v", err)
+			return usageError("%s: %v", c.Flag("advertise-etcd"), err)
 		}
 	}
 	if len(c.AdvertiseEtcd) > 0 && c.ListenEtcd == "" {
-		return usageError("--advertise-etcd requires --listen-etcd")
+		return usageError("%s requires %s", c.Flag("advertise-etcd"), c.Flag("listen-etcd"))
 	}
 	for _, e := range c.EtcdPorts() {
 		host := c.etcdHost(e)
 		if len(c.AdvertiseEtcd) == 0 && !e.isLocal() && isLoopbackHost(host) {
 			c.Warnings = append(c.Warnings, "etcd's member list sends clients to "+host+
-				", which other machines cannot reach; set --advertise-etcd")
+				", which other machines cannot reach; set "+c.Flag("advertise-etcd"))
 		}
 	}
 	return nil

@@ -1,7 +1,9 @@
 package config
 
+import "pontoon/internal/base/flagname"
+
 // Behavior contains the settings that have no flags. They depend only on whether a member is started with Pontoon's
-// flags or with etcd's. Pontoon's flags leave all of them false, which is the safe value.
+// flags or with etcd's. Pontoon's flags leave all of them at zero, which is the safe value.
 type Behavior struct {
 	// OptionalTokens accepts clients without a token until authentication is enabled in the data, even with TLS and
 	// from other machines. There is no root token. Instead, if Clients has a CA, each TLS client needs a certificate.
@@ -21,6 +23,8 @@ type Behavior struct {
 	LogsConnections bool
 	// RootAcceptsOwner lets a member that runs as root use another user's data directory, with a warning.
 	RootAcceptsOwner bool
+	// Names says how messages for the operator name the settings.
+	Names flagname.Style
 
 	anyHost       bool // without AllowedHosts, requests may have any Host header
 	capsDataLimit bool // MaxDataBytes is reduced to what fits in memory
@@ -41,4 +45,9 @@ var etcdBehavior = Behavior{
 	capsDataLimit:    true, // --quota-backend-bytes is sized for a disk
 	nestsDataDir:     true, // scripts reset, move and restore a member through DATA/member
 	rewordsAdvice:    true, // the member does not accept Pontoon's flags
+
+	Names: flagname.Etcd, // the member does not accept Pontoon's flags
 }
+
+// Flag returns what this member's operator writes to use the Pontoon flag with this name.
+func (b Behavior) Flag(name string) string { return b.Names.Flag(name) }

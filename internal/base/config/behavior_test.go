@@ -3,6 +3,8 @@ package config
 import (
 	"strings"
 	"testing"
+
+	"pontoon/internal/base/flagname"
 )
 
 // These settings decide who can access a member, so none may change by accident.
@@ -20,6 +22,7 @@ func TestBehavior(t *testing.T) {
 		capsDataLimit:    true,
 		nestsDataDir:     true,
 		rewordsAdvice:    true,
+		Names:            flagname.Etcd,
 	}
 	type protection struct{ anonymous, tokens, clientTLS, peerTLS bool }
 	const (

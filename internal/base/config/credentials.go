@@ -136,7 +136,7 @@ func (c *Config) checkCredentials() error {
 	case c.TLSByScheme && (c.SecretFile != "" || c.Insecure):
 		return usageError("PONTOON_SECRET_FILE and PONTOON_INSECURE cannot be combined with etcd's flags")
 	case c.CertAuth != "" && c.Clients.CA == "":
-		return usageError("--client-cert-auth requires --cert, --key and --ca")
+		return usageError("--client-cert-auth requires %s, %s and %s", c.Flag("cert"), c.Flag("key"), c.Flag("ca"))
 	case c.CertAuth != "" && !isValidCertAuth(c.CertAuth):
 		return usageError("--client-cert-auth must be cn or the name of a token, such as root, not %q", c.CertAuth)
 	case c.TLSByScheme:

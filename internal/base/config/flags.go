@@ -13,6 +13,7 @@ import (
 	"github.com/agnivade/levenshtein"
 	"github.com/spf13/pflag"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/textfile"
 )
 
@@ -20,11 +21,11 @@ import (
 // this code, so that both accept the same spellings and return the same errors.
 
 // parseFlags parses the arguments of a program that takes only flags. It prints nothing, not even for --help.
-func parseFlags(fs *pflag.FlagSet, args []string) error {
+func parseFlags(fs *pflag.FlagSet, args []string, names flagname.Style) error {
 	fs.SetInterspersed(false)
 	fs.Usage = func() {}
 	if err := fs.Parse(DoubleDash(fs, args)); err != nil {
-		return ExplainFlagError(fs, err)
+		return explainFlagError(fs, err, names)
 	}
 	if fs.NArg() == 0 {
 		return nil
@@ -63,11 +64,15 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 
 // ExplainFlagError rewrites a pflag error to say what would be valid. It returns other errors unchanged.
 func ExplainFlagError(fs *pflag.FlagSet, err error) error {
+	return explainFlagError(fs, err, flagname.Pontoon)
+}
+
+func explainFlagError(fs *pflag.FlagSet, err error, names flagname.Style) error {
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
-		var names []string
-		fs.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+		var all []string
+		fs.VisitAll(func(f *pflag.Flag) { all = append(all, f.Name) })
 		text := "unknown flag --" + unknown.GetSpecifiedName()
-		if closest := closestWord(unknown.GetSpecifiedName(), names); closest != "" {
+		if closest := closestWord(unknown.GetSpecifiedName(), all); closest != "" {
 			text += "; did you mean --" + closest + "?"
 		} else if letters := unknown.GetSpecifiedShortnames(); letters != "" { // such as a negative number
 			text = "unknown flag -" + letters
@@ -86,15 +91,13 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		case isNumberErr:
 			cause = numberErr.Err // omits the name of the strconv function
 		}
-		return fmt.Errorf("invalid value %q for --%s: %w", invalid.GetValue(), f.Name, cause)
+		return fmt.Errorf("invalid value %q for %s: %w", invalid.GetValue(), names.Flag(f.Name), cause)
 	}
 	return err
 }
 
 // Variable returns the name of the environment variable that can replace a flag.
-func Variable(flag string) string {
-	return "PONTOON_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
-}
+func Variable(flag string) string { return flagname.Variable(flag) }
 
 var strayCharacters = regexp.MustCompile(`^".*"$|^'.*'$|^\s|\s$|^` + textfile.ByteOrderMark)
 
@@ -103,6 +106,10 @@ var strayCharacters = regexp.MustCompile(`^".*"$|^'.*'$|^\s|\s$|^` + textfile.By
 // could silently select the wrong directory. Stripping them would silently change the directory of a member that
 // already runs with them.
 func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
+	return setFromVariable(fs, flag, value, flagname.Pontoon)
+}
+
+func setFromVariable(fs *pflag.FlagSet, flag, value string, names flagname.Style) error {
 	if value == "" || fs.Changed(flag) {
 		return nil
 	}
@@ -115,7 +122,7 @@ func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 		value = cmp.Or(spellings[strings.ToLower(value)], value)
 	}
 	if err := fs.Set(flag, value); err != nil {
-		return fmt.Errorf("%s: %w", Variable(flag), ExplainFlagError(fs, err))
+		return fmt.Errorf("%s: %w", Variable(flag), explainFlagError(fs, err, names))
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/spf13/pflag"
+
+	"pontoon/internal/base/flagname"
 )
 
 func testFlags() *pflag.FlagSet {
@@ -40,7 +42,7 @@ func TestParseFlags(t *testing.T) {
 		"---id 1": "bad flag syntax: ---id",
 	} {
 		got := ""
-		if err := parseFlags(testFlags(), strings.Fields(args)); err != nil {
+		if err := parseFlags(testFlags(), strings.Fields(args), flagname.Pontoon); err != nil {
 			got = err.Error()
 			if want == "" {
 				t.Errorf("%q: the error is %q, want none", args, got)
@@ -63,7 +65,7 @@ func TestSetFromVariable(t *testing.T) {
 		}
 	}
 	fs := testFlags()
-	if err := parseFlags(fs, []string{"--id", "2"}); err != nil {
+	if err := parseFlags(fs, []string{"--id", "2"}, flagname.Pontoon); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(SetFromVariable(fs, "id", "x"), SetFromVariable(fs, "data-dir", "d")); err != nil {

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/shell"
@@ -50,6 +51,7 @@ func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, e
 			URI:             secret.MemberURI(c.ClusterToken, c.ID),
 			Hosts:           hosts(c),
 			ForPeers:        dir == "",
+			Names:           c.Names,
 			Log:             log,
 			NeedsClientCert: c.OptionalTokens, // the certificate may be all that protects the port
 			MinTLS:          c.MinTLS,
@@ -59,7 +61,8 @@ func ofMember(c *config.Config, log *zap.Logger, load func(Config) (*Identity, e
 		if err != nil {
 			return nil, config.AsUsage(err)
 		}
-		id.warn(id.current.Load().verify(time.Now(), id.ForPeers && len(c.Cluster) > 1))
+		forPeers := id.ForPeers && len(c.Cluster) > 1
+		id.warn(id.verify(id.current.Load(), time.Now(), forPeers))
 		return id, nil
 	}
 
@@ -123,12 +126,13 @@ type Members struct {
 	token   string                    // value of --cluster-token; not compared if empty
 	cluster []membership.ClusterEntry // value of --cluster
 	table   func() *membership.Table
+	names   flagname.Style
 }
 
 // NewMembers returns the rules for the configuration of a member. The result of table is empty until this member knows
 // its cluster.
 func NewMembers(c *config.Config, table func() *membership.Table) *Members {
-	m := &Members{cluster: c.Cluster, table: table}
+	m := &Members{cluster: c.Cluster, table: table, names: c.Names}
 	if c.ForPeers().CA != "" { // otherwise all members have the same secret, and the token matters only for a new cluster
 		m.token = c.ClusterToken
 	}
@@ -142,7 +146,7 @@ func NewMembers(c *config.Config, table func() *membership.Table) *Members {
 // may have lost its data, and only its callers can tell it that its cluster exists. Such a connection cannot carry
 // raft's messages, because CheckID makes no such exception.
 func (m *Members) Check(cert *x509.Certificate) error {
-	ids, err := memberIDs(cert, m.token)
+	ids, err := memberIDs(cert, m.token, m.names)
 	if err != nil || len(ids) > 0 {
 		return err
 	}
@@ -157,7 +161,7 @@ func (m *Members) Check(cert *x509.Certificate) error {
 // That member may have lost its data and created a second cluster, which only the requests of its former peers reveal.
 // The peer port must therefore apply Check or CheckID to each request.
 func (m *Members) CheckHandshake(cert *x509.Certificate) error {
-	if _, err := memberIDs(cert, m.token); err == nil && isForServer(cert) && m.table().NeverHadPeer() {
+	if _, err := memberIDs(cert, m.token, m.names); err == nil && isForServer(cert) && m.table().NeverHadPeer() {
 		return nil
 	}
 	return m.Check(cert)
@@ -166,7 +170,7 @@ func (m *Members) CheckHandshake(cert *x509.Certificate) error {
 // CheckID returns an error if the certificate does not belong to the member with this ID. Otherwise, a key that was
 // copied from one member could be used in the name of any other, even after that one was removed.
 func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
-	ids, err := memberIDs(cert, m.token)
+	ids, err := memberIDs(cert, m.token, m.names)
 	switch {
 	case err != nil || slices.Contains(ids, id):
 		return err
@@ -192,7 +196,7 @@ func (m *Members) peers() []membership.ClusterEntry {
 
 // memberIDs returns the IDs of the members that a certificate names. It returns an error if the certificate names
 // something else, such as the token of a client, or only members of clusters with another token.
-func memberIDs(cert *x509.Certificate, token string) (ids []uint64, err error) {
+func memberIDs(cert *x509.Certificate, token string, names flagname.Style) (ids []uint64, err error) {
 	for _, uri := range cert.URIs {
 		if uri.Scheme != "pontoon" {
 			continue
@@ -205,7 +209,8 @@ func memberIDs(cert *x509.Certificate, token string) (ids []uint64, err error) {
 		case token == "" || uri.Host == token:
 			ids = append(ids, id)
 		default:
-			err = fmt.Errorf("%w of this cluster: it names %s, but --cluster-token is %s", errNotMember, uri, token)
+			err = fmt.Errorf("%w of this cluster: it names %s, but %s is %s",
+				errNotMember, uri, names.Flag("cluster-token"), token)
 		}
 	}
 	if len(ids) > 0 {
@@ -216,7 +221,7 @@ func memberIDs(cert *x509.Certificate, token string) (ids []uint64, err error) {
 
 // checkName returns an error if the certificate names a client or another member: the other members would reject it.
 func (id *Identity) checkName(cert *x509.Certificate) error {
-	ids, err := memberIDs(cert, id.URI.Host)
+	ids, err := memberIDs(cert, id.URI.Host, id.Names)
 	isOwn := func(uri *url.URL) bool { return uri.String() == id.URI.String() }
 	if err == nil && len(ids) > 0 && !slices.ContainsFunc(cert.URIs, isOwn) {
 		err = fmt.Errorf("%w: it names member %d", errNotMember, ids[0])
@@ -232,7 +237,7 @@ func (id *Identity) checkName(cert *x509.Certificate) error {
 // with this peer URL presents it.
 func (id *Identity) CheckAsPeer(url string) error {
 	current := id.current.Load()
-	if err := current.verify(time.Now(), true); err != nil {
+	if err := id.verifyForPeers(current, time.Now()); err != nil {
 		return err
 	}
 	return id.checkHost(current.leaf, url)

@@ -115,7 +115,7 @@ func (r *run) checkDisk(data *kv.State) {
 	}
 	later := join.DiskNeeds(&r.cfg, data).Later
 	needed := max(later, database)
-	free, err := join.CheckFreeSpace(r.cfg.EtcdDir, needed)
+	free, err := join.CheckFreeSpace(r.cfg.EtcdDir, needed, r.cfg.Names)
 	fits := r.check(err)
 
 	add(&r.Disk, "needed: %s (first %s for a temporary copy of etcd's database, then %s to keep accepting writes)",

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/space"
 	"pontoon/internal/data/replica"
@@ -28,6 +29,7 @@ type DiskPlanner struct {
 	Files           func() (space.Files, error)
 	Backups         Backups // nil if they are turned off
 	RequestSnapshot func()  // must not wait
+	Names           flagname.Style
 	Log             *zap.Logger
 
 	capacities []int64 // the latest results of space.Disk.Capacity, oldest first
@@ -76,7 +78,7 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 		return 0, err
 	}
 
-	volumeTask.Report(p.Log, checkVolume(disk))
+	volumeTask(p.Names).Report(p.Log, checkVolume(disk))
 
 	plan := disk.Plan()
 	// Dropping history cannot be undone, so it needs several measurements.
@@ -97,10 +99,12 @@ func (p *DiskPlanner) MakeRoom(ctx context.Context) (free int64, err error) {
 	return disk.Free, err
 }
 
-var volumeTask = logging.Task{
-	Name:    "volume size",
-	Message: "the volume is too small for the disk reserve and the log, so writes are failing or will fail",
-	Hint:    "enlarge the volume, or lower --disk-reserve",
+func volumeTask(names flagname.Style) logging.Task {
+	return logging.Task{
+		Name:    "volume size",
+		Message: "the volume is too small for the disk reserve and the log, so writes are failing or will fail",
+		Hint:    "enlarge the volume, or lower " + names.Flag("disk-reserve"),
+	}
 }
 
 // checkVolume returns an error if the volume is too small, however much space is freed. Some network file systems

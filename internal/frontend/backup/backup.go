@@ -29,6 +29,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/durable"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/backupfile"
@@ -56,6 +57,7 @@ type Schedule struct {
 	Store Store
 	Write func(ctx context.Context, w io.Writer) error // calls Export, except in tests
 	Disk  Disk
+	Names flagname.Style
 	Log   *zap.Logger
 
 	local     atomic.Bool // Dir is on Disk
@@ -144,7 +146,7 @@ func (s *Schedule) Status() *api.BackupStatus {
 func (s *Schedule) Run(ctx context.Context) {
 	started := time.Now()
 	var pausedUntil time.Time
-	watchdog := time.AfterFunc(s.Every+hangTime, func() { writeTask.Report(s.Log, errHung) })
+	watchdog := time.AfterFunc(s.Every+hangTime, func() { s.report(writeTask, errHung) })
 	defer watchdog.Stop()
 	s.readTokenAge()
 	s.stagger(ctx)
@@ -209,7 +211,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	if ctx.Err() != nil { // the member is stopping
 		return interval
 	}
-	listTask.Report(s.Log, err, zap.String("dir", s.Dir))
+	s.report(listTask, err, zap.String("dir", s.Dir))
 	if err != nil {
 		if last := s.last.Load(); last != nil && InBucket(s.Dir) {
 			return s.Every - time.Since(*last) // an extra backup after each outage would displace the older ones
@@ -242,7 +244,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	}
 	s.publish(newest, inDir)
 	if !unusable {
-		verifyTask.Report(s.Log, nil)
+		s.report(verifyTask, nil)
 	}
 
 	switch {
@@ -316,7 +318,7 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 		return false
 	}
 	if err != nil {
-		verifyTask.Report(s.Log, err, zap.String("file", path))
+		s.report(verifyTask, err, zap.String("file", path))
 		s.damaged[path] = provesDamage(err)
 		return false
 	}

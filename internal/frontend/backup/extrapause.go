@@ -54,7 +54,7 @@ func (s *Schedule) deleteSurplusExtras(ctx context.Context) bool {
 		err = errors.Join(err, remove(ctx, f.Name))
 	}
 	if ctx.Err() == nil {
-		pruneTask.Report(s.Log, err)
+		s.report(pruneTask, err)
 	}
 	return err == nil
 }

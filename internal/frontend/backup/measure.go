@@ -48,7 +48,7 @@ func (s *Schedule) measure(ctx context.Context) {
 	}
 
 	files, err := s.onDataDisk(ctx)
-	measureTask.Report(s.Log, err) // files that cannot be listed count as those of other programs
+	s.report(measureTask, err) // files that cannot be listed count as those of other programs
 	*m = measurement{
 		files:   slices.Concat(filter(files, file.isExtra), filter(files, file.isRegular)),
 		basis:   m.basis,

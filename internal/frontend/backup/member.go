@@ -48,7 +48,7 @@ func NewSchedule(
 	if !InBucket(dir) {
 		dir, err = filepath.Abs(dir) // operators see it, and do not know the working directory
 		if err != nil {
-			return nil, fmt.Errorf("--backup-dir: %w", err)
+			return nil, fmt.Errorf("%s: %w", cfg.Flag("backup-dir"), err)
 		}
 	}
 	return &Schedule{
@@ -65,6 +65,7 @@ func NewSchedule(
 		Store:      store,
 		Write:      func(ctx context.Context, w io.Writer) error { return Export(ctx, w, store, cfg, log) },
 		Disk:       disk,
+		Names:      cfg.Names,
 		Log:        log,
 	}, nil
 }

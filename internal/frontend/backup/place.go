@@ -34,10 +34,10 @@ func CheckFlags(ctx context.Context, c *config.Config) error {
 	switch {
 	case InBucket(c.BackupDir):
 		if invalid := checkS3Settings(ctx, c.BackupDir); invalid != nil {
-			err = fmt.Errorf("--backup-dir %s: %w", c.BackupDir, invalid)
+			err = fmt.Errorf("%s %s: %w", c.Flag("backup-dir"), c.BackupDir, invalid)
 		}
 	case strings.Contains(c.BackupDir, "://"), lacksDir:
-		err = errors.New("--backup-dir must be a directory or s3://BUCKET/PREFIX")
+		err = fmt.Errorf("%s must be a directory or s3://BUCKET/PREFIX", c.Flag("backup-dir"))
 	}
 	if err != nil {
 		return config.AsUsage(err)

@@ -26,8 +26,12 @@ type Disk interface {
 	KeepReserve(f *os.File) io.Writer
 }
 
-var errNoRoom = fmt.Errorf("%w: a backup would take space that the log, snapshots and --disk-reserve need; "+
-	"free some space, or set --backup-dir to another disk", errs.DiskLow)
+// errNoRoom returns the error for a backup that the plan has no room for.
+func (s *Schedule) errNoRoom() error {
+	return fmt.Errorf("%w: a backup would take space that the log, snapshots and %s need; "+
+		"free some space, or set %s to another disk",
+		errs.DiskLow, s.Names.Flag("disk-reserve"), s.Names.Flag("backup-dir"))
+}
 
 // Usage measures the backups on the data's disk that this member may delete. It may be called while Run is running.
 func (s *Schedule) Usage(ctx context.Context) space.Backups {
@@ -64,7 +68,7 @@ func (s *Schedule) indexOfLatest(files []file) int {
 func (s *Schedule) Follow(ctx context.Context, plan space.Plan) {
 	s.noRoom.Store(!plan.NextBackupFits)
 	s.atLimit.Store(plan.BackupsAtLimit)
-	makeRoomTask.Report(s.Log, s.deleteOldest(ctx, plan.DeleteBackups))
+	s.report(makeRoomTask, s.deleteOldest(ctx, plan.DeleteBackups))
 }
 
 // deleteOldest deletes the oldest of the measured backups until it has freed the missing bytes. It does not list them
@@ -79,8 +83,8 @@ func (s *Schedule) deleteOldest(ctx context.Context, missing int64) error {
 		}
 		s.shortened.Store(true)
 		s.unpublish(f, s.measured.files[i+1:])
-		s.Log.Warn("old backup deleted: disk space is low; to keep more, free some space or change --backup-dir",
-			zap.String("file", f.Name))
+		s.Log.Warn("old backup deleted: disk space is low; to keep more, free some space or change "+
+			s.Names.Flag("backup-dir"), zap.String("file", f.Name))
 		missing -= f.Bytes
 	}
 	return nil
@@ -128,7 +132,7 @@ type roomWriter struct {
 
 func (w roomWriter) Write(p []byte) (int, error) {
 	if w.schedule.noRoom.Load() {
-		return 0, errNoRoom
+		return 0, w.schedule.errNoRoom()
 	}
 	return w.out.Write(p)
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"time"
 
@@ -14,11 +15,11 @@ import (
 
 // This file defines the failures that a Schedule reports.
 
-// task is a logging.Task whose hint is for a directory.
+// task is a logging.Task whose hint is for a directory. The hint is a format, in which %s stands for --backup-dir.
 type task logging.Task
 
-// Report is like logging.Task.Report, but replaces the hint if a request to a bucket has failed.
-func (t task) Report(log *zap.Logger, err error, fields ...zap.Field) {
+// report is like logging.Task.Report, but completes the hint, or replaces it if a request to a bucket has failed.
+func (s *Schedule) report(t task, err error, fields ...zap.Field) {
 	_, isAboutCredentials := errors.AsType[credentialsError](err)
 	request, hasPath := errors.AsType[*fs.PathError](err)
 	switch {
@@ -26,14 +27,16 @@ func (t task) Report(log *zap.Logger, err error, fields ...zap.Field) {
 		t.Hint = "check that the bucket's credentials are valid, and may list, get, put and delete its objects"
 	case hasPath && InBucket(request.Path):
 		t.Hint = "check the bucket, the connection to it, and its endpoint and credentials in the AWS_* variables or the profile"
+	default:
+		t.Hint = fmt.Sprintf(t.Hint, s.Names.Flag("backup-dir"))
 	}
-	logging.Task(t).Report(log, err, fields...)
+	logging.Task(t).Report(s.Log, err, fields...)
 }
 
 var writeTask = task{
 	Name:    "backup",
 	Message: "backup failed; will retry",
-	Hint:    "check that --backup-dir is writable and has space",
+	Hint:    "check that %s is writable and has space",
 }
 
 var extraTask = task{
@@ -45,32 +48,32 @@ var extraTask = task{
 var listTask = task{
 	Name:    "backup listing",
 	Message: "could not list the backups",
-	Hint:    "check that --backup-dir is readable",
+	Hint:    "check that %s is readable",
 	Grace:   interval, // a bucket may fail to respond once
 }
 
 var verifyTask = task{
 	Name:    "backup verification",
 	Message: "a backup cannot be used; a new one will be written",
-	Hint:    "check the disk or the bucket of --backup-dir",
+	Hint:    "check the disk or the bucket of %s",
 }
 
 var pruneTask = task{
 	Name:    "backup deletion",
 	Message: "could not delete an old backup; will retry",
-	Hint:    "check that the member may delete files in --backup-dir",
+	Hint:    "check that the member may delete files in %s",
 }
 
 var measureTask = task{
 	Name:    "backup measurement",
 	Message: "could not list the backups on the data's disk; they cannot be deleted when space is low",
-	Hint:    "check that --backup-dir is readable",
+	Hint:    "check that %s is readable",
 }
 
 var makeRoomTask = task{
 	Name:    "backup deletion for space",
 	Message: "could not delete old backups to free disk space",
-	Hint:    "check that the member may delete files in --backup-dir",
+	Hint:    "check that the member may delete files in %s",
 }
 
 // hangTime is how long a backup may be overdue before the schedule counts as hung. A file system that does not respond
@@ -98,7 +101,7 @@ func (s *Schedule) reportWrite(ctx context.Context, err error) {
 	case !s.atLimit.Load():
 		s.shortened.Store(false)
 	}
-	writeTask.Report(s.Log, err, zap.String("dir", s.Dir))
+	s.report(writeTask, err, zap.String("dir", s.Dir))
 }
 
 // reportExtra records the result of an attempt to write an extra backup. A nil err can also mean that this member no
@@ -108,5 +111,5 @@ func (s *Schedule) reportExtra(err error) {
 		s.failures.Add(1)
 	}
 	s.extraFails.Store(err != nil)
-	extraTask.Report(s.Log, err, zap.String("dir", s.Dir))
+	s.report(extraTask, err, zap.String("dir", s.Dir))
 }

@@ -104,7 +104,8 @@ func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error)
 	clients, peers = config.SplitFileLimit(cfg.MaxConns*ports, files)
 	clients /= ports
 	if clients < min(cfg.MaxConns, 1000) { // enough for most users
-		log.Warn("fewer client connections than --max-connections: the open-file limit is too low; raise it (ulimit -n)",
+		log.Warn("fewer client connections than "+cfg.Flag("max-connections")+
+			": the open-file limit is too low; raise it (ulimit -n)",
 			zap.Int("connections", clients), zap.Int("asked", cfg.MaxConns))
 	}
 	return clients, peers, nil

@@ -1,6 +1,10 @@
 package consensus
 
-import "time"
+import (
+	"time"
+
+	"pontoon/internal/base/flagname"
+)
 
 // Settings are the values on which the rules depend.
 type Settings struct {
@@ -18,6 +22,7 @@ type Settings struct {
 	CapBuffer func(wanted int64) int64
 
 	// These only affect the log and the advice for operators.
+	Names           flagname.Style
 	PeerURL         string
 	MembersFromDisk bool // The flags do not determine the member's URL.
 	ServesPeerURL   func(url string) bool

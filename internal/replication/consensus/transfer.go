@@ -32,7 +32,7 @@ const (
 
 	entriesLost    transferReason = "writes are blocked, because this member's log entries do not reach a majority"
 	dataDiverged   transferReason = "this member's data differs from that of the majority"
-	higherPriority transferReason = "another member has a higher --leader-priority"
+	higherPriority transferReason = "another member has a higher" // transferTo adds the name of the setting
 )
 
 // transfer is the state of considerTransfer.
@@ -106,10 +106,12 @@ func (r *Rules) canBeElected(next transferee) bool {
 // transferTo makes a follower campaign.
 func (r *Rules) transferTo(id uint64, reason transferReason) {
 	level := zap.WarnLevel
+	message := "transferring leadership: " + string(reason)
 	if reason == higherPriority {
 		level = zap.InfoLevel
+		message += " " + r.Config.Names.Flag("leader-priority")
 	}
-	r.Logger.Log(level, "transferring leadership: "+string(reason), zap.Uint64("to", id))
+	r.Logger.Log(level, message, zap.Uint64("to", id))
 
 	if !r.status.Stall.BlocksWrites() {
 		r.node.TransferLeader(id)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/storage"
@@ -42,12 +43,12 @@ func (j *Joiner) queryFormat(ctx context.Context, info *transport.ClusterInfo) i
 
 // AddFormatAdvice returns the error for a data directory that could not be read. If the file "format" is the cause, the
 // result says how to repair that file. Otherwise, it is cause.
-func AddFormatAdvice(dir string, cause error) error {
+func AddFormatAdvice(dir string, cause error, names flagname.Style) error {
 	noFormat := errors.As(cause, new(*storage.NoFormatError))
 	if !noFormat && !errors.Is(cause, storage.ErrDamaged) {
 		return cause
 	}
-	if err := checkFormatFile(dir); err != nil {
+	if err := checkFormatFile(dir, names); err != nil {
 		return err
 	}
 	if noFormat {
@@ -58,14 +59,14 @@ func AddFormatAdvice(dir string, cause error) error {
 }
 
 // checkFormatFile returns an error if dir has readable data, but its file "format" is missing, damaged or wrong.
-func checkFormatFile(dir string) error {
+func checkFormatFile(dir string, names flagname.Style) error {
 	format, problem := storage.DescribeFormatFile(dir)
 	if format != 0 {
-		if loaded, err := storage.ReadInFormat(dir, format); err != nil || loaded != nil {
+		if loaded, err := storage.ReadInFormat(dir, format, names); err != nil || loaded != nil {
 			return err
 		}
 	}
-	hint, err := adviseFormat(dir)
+	hint, err := adviseFormat(dir, names)
 	if err != nil || hint == "" {
 		return err
 	}
@@ -74,9 +75,9 @@ func checkFormatFile(dir string) error {
 
 // adviseFormat says how to restore the file "format". It looks for a format in which the data in dir can be read and
 // matches the checksums in its log. The result is empty if there is none. It changes nothing.
-func adviseFormat(dir string) (hint string, err error) {
+func adviseFormat(dir string, names flagname.Style) (hint string, err error) {
 	for _, format := range []int{storage.CurrentFormat, storage.Format12} {
-		loaded, err := storage.ReadInFormat(dir, format)
+		loaded, err := storage.ReadInFormat(dir, format, names)
 		if err != nil {
 			return "", err
 		}

@@ -20,13 +20,6 @@ type Store interface {
 	Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 }
 
-var skipTask = logging.Task{
-	Name:    "revision skip",
-	Message: "could not skip revisions for --bump-revision; clients are refused until a retry succeeds",
-	Hint:    "check that a majority of the members is running",
-	Grace:   logging.ElectionGrace,
-}
-
 // SkipRevisions opens a cluster that was created with --bump-revision, and returns when it is open or ctx ends.
 //
 // Such a cluster starts from a snapshot of a lost one, whose clients may have seen later revisions. So that it does not
@@ -36,6 +29,13 @@ var skipTask = logging.Task{
 // clock.
 func SkipRevisions(ctx context.Context, store Store, cfg *config.Config, log *zap.Logger) {
 	const pollInterval = 10 * time.Millisecond // the member is ready as soon as there is a leader
+	skipTask := logging.Task{
+		Name: "revision skip",
+		Message: "could not skip revisions for " + cfg.Flag("bump-revision") +
+			"; clients are refused until a retry succeeds",
+		Hint:  "check that a majority of the members is running",
+		Grace: logging.ElectionGrace,
+	}
 	mayBeDue := func() bool {
 		data := store.Summary()
 		return data.AwaitsSkip || data.Revision == 0 // a member that has just joined has no data yet

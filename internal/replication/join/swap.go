@@ -316,7 +316,7 @@ func (w *swap) join(ctx context.Context, peer transport.QueryResult) (*membershi
 
 	// A member with too little memory would make the whole cluster reject writes.
 	if self.InstanceID != w.joiner.InstanceID && peer.Info.DataBytes > w.Cfg.MaxDataBytes {
-		return nil, etcdsnap.TooLargeError{Limit: w.Cfg.MaxDataBytes}
+		return nil, etcdsnap.TooLargeError{Limit: w.Cfg.MaxDataBytes, Names: w.Cfg.Names}
 	}
 	joined, err := w.joiner.join(ctx, peer.URL, peer.Info)
 	if err == nil {

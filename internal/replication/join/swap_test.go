@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/etcdswap"
 	"pontoon/internal/replication/storage"
@@ -114,7 +115,7 @@ func (s *swapSite) attempt() (table *membership.Table, waiting *transport.Cluste
 	flags := []string{"etcd", "--data-dir", s.dataDir, "--listen-peer-urls", url}
 	cfg, err := config.Parse(flags, []string{"PONTOON_DISK_RESERVE=0"})
 	must(t, err)
-	disk, err := storage.Open(cfg.DataDir, 1, zap.NewNop())
+	disk, err := storage.Open(cfg.DataDir, 1, flagname.Pontoon, zap.NewNop())
 	must(t, err)
 	defer disk.Close()
 

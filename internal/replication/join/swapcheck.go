@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/space"
@@ -89,12 +90,12 @@ func DiskNeeds(cfg *config.Config, data *kv.State) space.Needs {
 }
 
 // CheckFreeSpace returns the number of bytes that are free in dir, and an error if that is less than needed.
-func CheckFreeSpace(dir string, needed int64) (free int64, err error) {
+func CheckFreeSpace(dir string, needed int64, names flagname.Style) (free int64, err error) {
 	free, err = storage.FreeSpace(dir)
 	if err == nil && free < needed {
-		err = fmt.Errorf("the member needs %d MiB of free disk space, including --disk-reserve, "+
+		err = fmt.Errorf("the member needs %d MiB of free disk space, including %s, "+
 			"but only %d MiB is free; free some space or inodes, or enlarge the volume",
-			(needed+1<<20-1)>>20, free>>20)
+			(needed+1<<20-1)>>20, names.Flag("disk-reserve"), free>>20)
 	}
 	return free, err
 }
@@ -107,13 +108,13 @@ func (w *swap) checkDisk(data *kv.State) error {
 		required = needs.Now
 		w.warnAboutDisk(needs)
 	}
-	_, err := CheckFreeSpace(w.Disk.Dir, required)
+	_, err := CheckFreeSpace(w.Disk.Dir, required, w.Cfg.Names)
 	return err
 }
 
 // warnAboutDisk logs a warning if the disk lacks the space that the member will need later.
 func (s *Starter) warnAboutDisk(needs space.Needs) {
-	if _, err := CheckFreeSpace(s.Disk.Dir, needs.Later); err != nil {
+	if _, err := CheckFreeSpace(s.Disk.Dir, needs.Later, s.Cfg.Names); err != nil {
 		s.Log.Warn("disk space is short: writes may be rejected as the log grows", zap.Error(err))
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/handshake"
@@ -71,7 +72,7 @@ func (l *crashLife) promise(change func(p *promise)) {
 func (l *crashLife) open(create bool) *Loaded {
 	l.t.Helper()
 	var err error
-	l.d, err = Open(l.dir, l.p.Member, quietLog)
+	l.d, err = Open(l.dir, l.p.Member, flagname.Pontoon, quietLog)
 	l.must(err)
 	if create {
 		l.must(l.d.Bootstrap(1, threeMembers(), kv.NewClusterState()))
@@ -257,7 +258,7 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 	}()
 	mark, markErr := os.ReadFile(filepath.Join(dir, "synced"))
 	id := cmp.Or(ReadOwner(dir).MemberID, 1)
-	d, err := Open(dir, id, quietLog)
+	d, err := Open(dir, id, flagname.Pontoon, quietLog)
 	if p.Removed != "" && errors.Is(err, ErrRefused) && strings.Contains(err.Error(), "was removed") {
 		return ""
 	}

@@ -8,6 +8,8 @@ import (
 	"syscall"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+
+	"pontoon/internal/base/flagname"
 )
 
 // A member retires because of what it has read, never because a read has failed. Retirement cannot be undone, while a
@@ -25,32 +27,43 @@ func (e *damageError) Unwrap() []error { return []error{ErrDamaged, e.error} }
 // AsDamage returns an error with the text of err that wraps both err and ErrDamaged.
 func AsDamage(err error) error { return &damageError{err} }
 
+// advisor writes the errors about files that cannot be used, with advice that names the member's settings.
+type advisor struct{ names flagname.Style }
+
 // damaged returns the error for damage that Load has found. If the cause is an error of the
 // environment, the files may be intact, so the result is ErrRefused instead of ErrDamaged.
-func damaged(format string, args ...any) error {
+func (a advisor) damaged(format string, args ...any) error {
 	for _, arg := range args {
 		if err, ok := arg.(error); ok && isEnvironmentError(err) {
-			return unreadable(err)
+			return a.unreadable(err)
 		}
 	}
 	return AsDamage(fmt.Errorf(format, args...))
 }
 
 // environmentHint says what to do about an error of the environment.
-func environmentHint(err error) error {
+func (a advisor) environmentHint(err error) error {
 	if NoRoom(err) {
 		return errFreeSpace
 	}
-	return errors.New(unreadableHint)
+	return errors.New(a.unreadableHint())
 }
 
-const unreadableHint = "the data may be intact: fix this and restart; if the disk has failed permanently and a " +
-	"majority of the members is running, start this one with --replace and an empty --data-dir; without a majority, " +
-	"copy the directory to a healthy disk with a tool such as ddrescue, and use the copy"
+func (a advisor) unreadableHint() string {
+	return "the data may be intact: fix this and restart; if the disk has failed permanently and a majority of the " +
+		"members is running, start this one with " + a.names.Flag("replace") + " and an empty --data-dir; without a " +
+		"majority, copy the directory to a healthy disk with a tool such as ddrescue, and use the copy"
+}
+
+// replaceHint says what to do if a member has lost data and cannot retire.
+func (a advisor) replaceHint() string {
+	return "if a majority of the members is running, start this one with " + a.names.Flag("replace") +
+		" and an empty --data-dir; otherwise see pontoon recover --help"
+}
 
 // unreadable returns the error with which a member refuses to start after an error of the environment.
-func unreadable(cause error) error {
-	return fmt.Errorf("%w: %w; %w", ErrRefused, cause, environmentHint(cause))
+func (a advisor) unreadable(cause error) error {
+	return fmt.Errorf("%w: %w; %w", ErrRefused, cause, a.environmentHint(cause))
 }
 
 // isEnvironmentError reports whether err contains a failed system call that says nothing about the content of a file,

@@ -161,7 +161,7 @@ func (l *Loaded) Last() uint64 { return l.Snap.Index + uint64(len(l.Entries)) }
 
 // writeForced writes the new files from loaded, and returns when they are complete and in effect.
 func (s *Store) writeForced(loaded *Loaded) error {
-	next := &Store{Dir: filepath.Join(s.Dir, "alone.tmp"), id: s.id, log: s.log}
+	next := &Store{Dir: filepath.Join(s.Dir, "alone.tmp"), id: s.id, log: s.log, advisor: s.advisor}
 	if err := os.RemoveAll(next.Dir); err != nil {
 		return err
 	}

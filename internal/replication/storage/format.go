@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/shell"
 	"pontoon/internal/data/codec"
@@ -48,9 +49,11 @@ func (h *SnapshotHeader) Reader(format int) func(io.Reader) ([]byte, *kv.State, 
 	return kv.ReadSnapshot
 }
 
-// checkFormat returns the format of dir, which is zero if the file is damaged. isNew reports whether the directory has
-// neither a format nor data yet. The error wraps ErrRefused if this version cannot open dir. It changes nothing.
-func checkFormat(dir string) (format int, isNew bool, err error) {
+// checkFormat returns the directory's format, which is zero if the file is damaged. isNew reports whether it has
+// neither a format nor data yet. The error wraps ErrRefused if this version cannot open the directory. It changes
+// nothing.
+func (s *Store) checkFormat() (format int, isNew bool, err error) {
+	dir := s.Dir
 	isEtcds, etcdErr := hasEtcdData(dir)
 	format, err = readFormat(dir)
 	switch {
@@ -58,7 +61,7 @@ func checkFormat(dir string) (format int, isNew bool, err error) {
 		return 0, false, fmt.Errorf("%w: %s contains etcd's member directory and was left unchanged; to continue with "+
 			"etcd's data, use etcd's settings (see pontoon help etcd); otherwise, move that directory away", ErrRefused, dir)
 	case etcdErr != nil:
-		return 0, false, dataDirError(dir, etcdErr)
+		return 0, false, s.advisor.dataDirError(dir, etcdErr)
 	case errors.Is(err, fs.ErrNotExist):
 		return CurrentFormat, true, nil
 	case errors.Is(err, errBadFormat):
@@ -66,9 +69,9 @@ func checkFormat(dir string) (format int, isNew bool, err error) {
 			return 0, false, nil // Load reports the damage
 		}
 		return 0, false, fmt.Errorf("%w: %s has an invalid format file and does not appear to belong to a member, "+
-			"so it was not changed; check --data-dir; %s", ErrRefused, dir, replaceHint)
+			"so it was not changed; check --data-dir; %s", ErrRefused, dir, s.advisor.replaceHint())
 	case err != nil:
-		return 0, false, dataDirError(dir, err)
+		return 0, false, s.advisor.dataDirError(dir, err)
 	case format == 0:
 		return 0, false, missingFormatError(dir)
 	case format < Format12:
@@ -144,10 +147,11 @@ func FormatHint(dir string, format int) string {
 
 // ReadInFormat returns what Salvage would if dir had this format, or nil if no snapshot can be read in it. It changes
 // nothing. The only errors are those of the environment.
-func ReadInFormat(dir string, format int) (*Loaded, error) {
-	loaded, err := (&Store{Dir: dir, format: format}).salvage((*Store).ReadSnapshot)
+func ReadInFormat(dir string, format int, names flagname.Style) (*Loaded, error) {
+	s := &Store{Dir: dir, format: format, advisor: advisor{names}}
+	loaded, err := s.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(err) {
-		return nil, unreadable(err)
+		return nil, s.advisor.unreadable(err)
 	}
 	return loaded, nil
 }
@@ -178,26 +182,26 @@ func readFormat(dir string) (found int, err error) {
 // recordFormat sets s.format, and writes it to a new directory. The caller holds the lock. The format is checked again,
 // because the previous holder of the lock may have been another version.
 func (s *Store) recordFormat() error {
-	format, isNew, err := checkFormat(s.Dir)
+	format, isNew, err := s.checkFormat()
 	s.format = format
 	if err != nil || !isNew {
 		return err
 	}
 	if err := writeJSON(filepath.Join(s.Dir, formatFile), format); err != nil {
-		return dataDirError(s.Dir, err)
+		return s.advisor.dataDirError(s.Dir, err)
 	}
 	return nil
 }
 
 // CheckLevel returns an error that wraps ErrRefused if the cluster uses a feature level above level, the highest that
 // this member supports.
-func CheckLevel(level int, table *membership.Table) error {
+func CheckLevel(level int, table *membership.Table, names flagname.Style) error {
 	if table.ClusterLevel <= level {
 		return nil
 	}
 	return fmt.Errorf("%w: the cluster uses level %d, but this member supports only level %d; "+
-		"install the newer version of Pontoon that the cluster has used, and run it without --max-level",
-		ErrRefused, table.Level(), level)
+		"install the newer version of Pontoon that the cluster has used, and run it without %s",
+		ErrRefused, table.Level(), level, names.Flag("max-level"))
 }
 
 // CheckNotNewer returns an error that wraps ErrRefused if the files need a newer version of Pontoon. A field that this
@@ -211,5 +215,5 @@ func (s *Store) CheckNotNewer() error {
 	case loaded == nil: // nothing shows the level
 		return nil
 	}
-	return CheckLevel(membership.Level, loaded.Table())
+	return CheckLevel(membership.Level, loaded.Table(), s.advisor.names)
 }

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"pontoon/internal/base/flagname"
 )
 
 // A directory in another format is refused before anything in it is created, changed or cleaned up.
@@ -30,7 +32,7 @@ func TestOtherFormatIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		before := describeFiles(t, dir)
-		if _, err := Open(dir, 1, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.want) {
+		if _, err := Open(dir, 1, flagname.Pontoon, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.want) {
 			t.Errorf("%s: %v, want a refusal with %q", name, err, x.want)
 		}
 		if after := describeFiles(t, dir); !maps.Equal(after, before) {
@@ -45,7 +47,7 @@ func TestEtcdMemberDirectoryIsRefused(t *testing.T) {
 	must(t, makeDir(filepath.Join(dir, "wal")))
 	must(t, makeDir(filepath.Join(dir, "snap", "db")))
 	const want = "set --data-dir to its parent"
-	if _, err := Open(dir, 1, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), want) {
+	if _, err := Open(dir, 1, flagname.Pontoon, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), want) {
 		t.Errorf("Open returned %v, want a refusal with %q", err, want)
 	}
 }

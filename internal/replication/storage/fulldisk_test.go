@@ -20,8 +20,8 @@ import (
 
 func TestAdviceForFullDisk(t *testing.T) {
 	for _, cause := range []error{
-		damaged("the log cannot be opened: %w", syscall.ENOSPC),
-		dataDirError("/data", syscall.EDQUOT),
+		advisor{}.damaged("the log cannot be opened: %w", syscall.ENOSPC),
+		advisor{}.dataDirError("/data", syscall.EDQUOT),
 		new(Store).writeFailed(syscall.ENOSPC),
 	} {
 		text := AddNoRoomHint(cause).Error()

@@ -93,7 +93,7 @@ func (s *Store) Load() (*Loaded, error) {
 	}
 	// The member will acknowledge what it reads here, so that must be on disk, and not only in the page cache.
 	if err := s.flushLog(); err != nil {
-		return nil, fmt.Errorf("%w: sync log: %w; %w", ErrDisk, err, environmentHint(err))
+		return nil, fmt.Errorf("%w: sync log: %w; %w", ErrDisk, err, s.advisor.environmentHint(err))
 	}
 
 	loaded, content, err := s.readOldest()
@@ -103,7 +103,7 @@ func (s *Store) Load() (*Loaded, error) {
 	s.removeLeftovers(loaded.Snap.Index) // first, because opening the log needs space
 
 	if err := content.clearTornTail(); err != nil {
-		return nil, fmt.Errorf("%w: open log: %w; %w", ErrDisk, err, environmentHint(err))
+		return nil, fmt.Errorf("%w: open log: %w; %w", ErrDisk, err, s.advisor.environmentHint(err))
 	}
 	if content.incomplete {
 		s.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", s.LogDir()))
@@ -111,7 +111,8 @@ func (s *Store) Load() (*Loaded, error) {
 
 	last := &walpb.Snapshot{Index: new(loaded.Last()), Term: new(loaded.LastTerm())}
 	if err := s.openLog(last, content); err != nil {
-		return nil, damaged("the log in %s cannot be opened after entry %d: %w", s.LogDir(), loaded.Last(), err)
+		return nil, s.advisor.damaged("the log in %s cannot be opened after entry %d: %w",
+			s.LogDir(), loaded.Last(), err)
 	}
 	s.meta = content.meta
 	loaded.Format = s.format
@@ -121,21 +122,21 @@ func (s *Store) Load() (*Loaded, error) {
 func (s *Store) loadSmallFiles() error {
 	retired, err := exists(s.retiredPath())
 	if err != nil {
-		return unreadable(err)
+		return s.advisor.unreadable(err)
 	}
 	if retired {
 		return fmt.Errorf("%w: %w", ErrRefused, ErrRetired)
 	}
 
 	if _, err := readFormat(s.Dir); err != nil {
-		return damaged("%s is damaged: %w", filepath.Join(s.Dir, formatFile), err)
+		return s.advisor.damaged("%s is damaged: %w", filepath.Join(s.Dir, formatFile), err)
 	}
 	if err := readJSON(s.startsPath(), &s.starts); err != nil {
-		return damaged("%s is damaged: %w", s.startsPath(), err)
+		return s.advisor.damaged("%s is damaged: %w", s.startsPath(), err)
 	}
 	s.mark, _, err = s.readMark()
 	if err != nil {
-		return damaged("%s is damaged: %w", s.markPath(), err)
+		return s.advisor.damaged("%s is damaged: %w", s.markPath(), err)
 	}
 	return nil
 }
@@ -156,7 +157,7 @@ func (s *Store) removeLeftovers(index uint64) {
 func (s *Store) readOldest() (*Loaded, *logContent, error) {
 	files, err := s.Snapshots()
 	if err != nil {
-		return nil, nil, damaged("%s is damaged: %w", s.SnapshotDir(), err)
+		return nil, nil, s.advisor.damaged("%s is damaged: %w", s.SnapshotDir(), err)
 	}
 
 	var damage error
@@ -178,7 +179,7 @@ func (s *Store) readOldest() (*Loaded, *logContent, error) {
 		return nil, nil, err
 	}
 	if content.newestSnapshot() > 0 {
-		return nil, nil, damaged("no usable snapshot in %s: %w", s.SnapshotDir(), fs.ErrNotExist)
+		return nil, nil, s.advisor.damaged("no usable snapshot in %s: %w", s.SnapshotDir(), fs.ErrNotExist)
 	}
 	return loaded, content, loaded.Check(s.LogDir())
 }
@@ -208,7 +209,7 @@ func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
 		return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	if err != nil {
-		return nil, nil, damaged("no usable snapshot in %s: %w", s.SnapshotDir(), err)
+		return nil, nil, s.advisor.damaged("no usable snapshot in %s: %w", s.SnapshotDir(), err)
 	}
 	return loaded, content, loaded.Check(s.LogDir())
 }
@@ -245,10 +246,10 @@ func (s *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
 	}
 
 	if err != nil {
-		err = damaged("the log in %s is damaged: %w", s.LogDir(), err)
+		err = s.advisor.damaged("the log in %s is damaged: %w", s.LogDir(), err)
 	} else if content.meta.MemberID != s.id {
-		err = fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
-			ErrRefused, s.Dir, content.meta.MemberID, s.id)
+		err = fmt.Errorf("%w: %s belongs to member %d, but %s is %d; fix --data-dir or %[4]s",
+			ErrRefused, s.Dir, content.meta.MemberID, s.advisor.names.Flag("id"), s.id)
 	}
 	return &Loaded{Meta: content.meta, Hard: content.hard, Entries: ents, State: kv.NewState()}, content, err
 }
@@ -268,10 +269,6 @@ func (c *logContent) newestSnapshot() (index uint64) {
 	return index
 }
 
-// replaceHint says what to do if a member has lost data and cannot retire.
-const replaceHint = "if a majority of the members is running, start this one with --replace and an empty --data-dir; " +
-	"otherwise see pontoon recover --help"
-
 // Check returns an error if the log would make raft panic. dir is the log's directory, for the
 // error message.
 func (l *Loaded) Check(dir string) error {
@@ -280,20 +277,21 @@ func (l *Loaded) Check(dir string) error {
 	for _, e := range l.Entries {
 		switch {
 		case e.GetIndex() != last+1:
-			return damaged("entry %d is missing from the log in %s", last+1, dir)
+			return AsDamage(fmt.Errorf("entry %d is missing from the log in %s", last+1, dir))
 		case e.GetTerm() < term || e.GetTerm() > l.Hard.GetTerm():
-			return damaged("the log in %s has entry %d with term %d after an entry with term %d; its current term is %d",
-				dir, e.GetIndex(), e.GetTerm(), term, l.Hard.GetTerm())
+			return AsDamage(fmt.Errorf("the log in %s has entry %d with term %d after an entry with term %d; "+
+				"its current term is %d",
+				dir, e.GetIndex(), e.GetTerm(), term, l.Hard.GetTerm()))
 		}
 		last = e.GetIndex()
 		term = e.GetTerm()
 	}
 
 	if commit := l.Hard.GetCommit(); commit > last || commit < l.Snap.Index {
-		return damaged("the log in %s ends at entry %d, but entry %d was committed", dir, last, commit)
+		return AsDamage(fmt.Errorf("the log in %s ends at entry %d, but entry %d was committed", dir, last, commit))
 	}
 	if l.Snap.Index == 0 && !l.Meta.Joined {
-		return damaged("the log in %s has no snapshot to start from", dir)
+		return AsDamage(fmt.Errorf("the log in %s has no snapshot to start from", dir))
 	}
 	return nil
 }

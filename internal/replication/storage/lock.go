@@ -30,7 +30,7 @@ func (s *Store) lockForWriting() error {
 	if _, err := s.awaitLock(s.Dir, tryLockDirExclusive); err != nil {
 		return err
 	}
-	if _, _, err := checkFormat(s.Dir); err != nil {
+	if _, _, err := s.checkFormat(); err != nil {
 		return err
 	}
 	if err := s.checkLogDir(); err != nil {
@@ -41,7 +41,7 @@ func (s *Store) lockForWriting() error {
 		return err
 	}
 	if err := recordHolder(lock); err != nil {
-		return dataDirError(s.Dir, err)
+		return s.advisor.dataDirError(s.Dir, err)
 	}
 	return nil
 }
@@ -72,12 +72,13 @@ func (s *Store) awaitLock(path string, tryLock func(string) (*fileutil.LockedFil
 			return lock.File, nil
 		}
 		if !errors.Is(err, fileutil.ErrLocked) {
-			return nil, dataDirError(s.Dir, err)
+			return nil, s.advisor.dataDirError(s.Dir, err)
 		}
 		if time.Now().After(deadline) {
 			holder, _ := os.ReadFile(filepath.Join(s.Dir, lockFile)) // only for the error text
-			return nil, fmt.Errorf("%w: %s is in use by %s; stop that process, or check --id and --data-dir",
-				ErrRefused, s.Dir, cmp.Or(strings.TrimSpace(string(holder)), "another process"))
+			process := cmp.Or(strings.TrimSpace(string(holder)), "another process")
+			return nil, fmt.Errorf("%w: %s is in use by %s; stop that process, or check %s and --data-dir",
+				ErrRefused, s.Dir, process, s.advisor.names.Flag("id"))
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

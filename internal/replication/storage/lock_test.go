@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"pontoon/internal/base/flagname"
 )
 
 // wantInUse checks that Open and Inspect refuse dir, name the holder of its lock, and change nothing. Both wait
@@ -18,7 +20,7 @@ func wantInUse(t *testing.T, dir, holder string) {
 	t.Helper()
 	synctest.Wait() // a running member allocates its next segment in the background
 	before := describeFiles(t, dir)
-	_, openErr := Open(dir, 1, quietLog)
+	_, openErr := Open(dir, 1, flagname.Pontoon, quietLog)
 	_, _, inspectErr := Inspect(dir, 1, quietLog)
 	want := dir + " is in use by " + holder
 	for name, err := range map[string]error{"Open": openErr, "Inspect": inspectErr} {
@@ -70,7 +72,7 @@ func TestReaderKeepsMemberOut(t *testing.T) {
 		if _, _, err := Inspect(d.Dir, 1, quietLog); err != nil {
 			t.Errorf("Inspect returned %v, want no error", err)
 		}
-		if _, err := Open(d.Dir, 1, quietLog); !errors.Is(err, ErrRefused) {
+		if _, err := Open(d.Dir, 1, flagname.Pontoon, quietLog); !errors.Is(err, ErrRefused) {
 			t.Errorf("Open returned %v, want a refusal", err)
 		}
 	})
@@ -89,7 +91,7 @@ func TestUnreadableLockFile(t *testing.T) {
 	path := filepath.Join(d.Dir, lockFile)
 	must(t, os.Remove(path))
 	must(t, os.Symlink(lockFile, path))
-	_, openErr := Open(d.Dir, 1, quietLog)
+	_, openErr := Open(d.Dir, 1, flagname.Pontoon, quietLog)
 	_, _, inspectErr := Inspect(d.Dir, 1, quietLog)
 	for name, err := range map[string]error{"Open": openErr, "Inspect": inspectErr} {
 		if !errors.Is(err, syscall.ELOOP) {

@@ -14,6 +14,7 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
@@ -115,7 +116,7 @@ func TestMonitorAgreesWithStart(t *testing.T) {
 			report := d.checkFiles(1)
 			_ = d.Close() // it fails if the log was deleted
 
-			next, err := Open(d.Dir, 1, quietLog)
+			next, err := Open(d.Dir, 1, flagname.Pontoon, quietLog)
 			if err == nil {
 				err = errors.Join(second(next.Load()), next.Close())
 			}
@@ -197,7 +198,7 @@ func TestLinkedDirectories(t *testing.T) {
 			}
 
 			before := describeFiles(t, s.Dir)
-			next, err := Open(s.Dir, 1, quietLog)
+			next, err := Open(s.Dir, 1, flagname.Pontoon, quietLog)
 			if !row.refused {
 				must(t, err)
 				next.mustClose(t)

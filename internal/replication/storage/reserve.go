@@ -33,8 +33,8 @@ func (w reserveWriter) Write(p []byte) (int, error) {
 	need := w.reserve + int64(len(p))
 	if w.reserve > 0 && hasLessThan(w.file, need) {
 		if free, err := w.store.FreeBytes(); err == nil && free < need {
-			return 0, fmt.Errorf("%w: writing %s would leave less than %d MiB for the log (see --disk-reserve); "+
-				"free some space", errs.DiskLow, w.file.Name(), w.reserve>>20)
+			return 0, fmt.Errorf("%w: writing %s would leave less than %d MiB for the log (see %s); free some space",
+				errs.DiskLow, w.file.Name(), w.reserve>>20, w.store.advisor.names.Flag("disk-reserve"))
 		}
 	}
 	return w.file.Write(p)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/disktest"
 )
@@ -45,7 +46,7 @@ func TestRetire(t *testing.T) {
 
 // A process with the wrong --id must not retire or salvage another member.
 func TestRetireChecksOwner(t *testing.T) {
-	d, err := Open(writeLog(t, 3).dir, 2, quietLog)
+	d, err := Open(writeLog(t, 3).dir, 2, flagname.Pontoon, quietLog)
 	must(t, err)
 	defer d.mustClose(t)
 	for _, err := range []error{d.Retire(errLost), second(d.Salvage())} {
@@ -118,7 +119,7 @@ func TestForceNewClusterAfterDataLoss(t *testing.T) {
 	} {
 		d := openTestDir(t, writeRetired(t))
 		must(t, errors.Join(x.prepare(d), d.Close()))
-		d, err := Open(d.Dir, ReadOwner(d.Dir).MemberID, quietLog)
+		d, err := Open(d.Dir, ReadOwner(d.Dir).MemberID, flagname.Pontoon, quietLog)
 		must(t, err)
 		r, err := d.Salvage()
 		if err != nil {

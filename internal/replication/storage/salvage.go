@@ -27,13 +27,15 @@ func (s *Store) Salvage() (*Loaded, error) {
 	}
 	loaded, incomplete := s.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
-		return nil, damaged("%w", incomplete)
+		return nil, s.advisor.damaged("%w", incomplete)
 	}
 	if owner := ReadOwner(s.Dir).MemberID; owner != s.id || owner == 0 {
-		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check --id", ErrRefused, s.Dir, s.id)
+		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check %s",
+			ErrRefused, s.Dir, s.id, s.advisor.names.Flag("id"))
 	}
 	if loaded == nil {
-		return nil, damaged("%w: %s has no usable snapshot; use another member, or restore a backup", ErrRefused, s.Dir)
+		return nil, s.advisor.damaged("%w: %s has no usable snapshot; use another member, or restore a backup",
+			ErrRefused, s.Dir)
 	}
 	if incomplete != nil {
 		s.log.Warn("the log is damaged: later entries are lost", zap.Uint64("last", loaded.Last()), zap.Error(incomplete))
@@ -64,7 +66,7 @@ func headerOnly(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
 // because that record may be lost. Every snapshot contains only committed entries.
 func (s *Store) salvage(read snapshotReader) (loaded *Loaded, incomplete error) {
 	for _, dir := range []string{s.Dir, s.oldDir()} {
-		from := &Store{Dir: dir, log: s.log, format: s.format}
+		from := &Store{Dir: dir, log: s.log, advisor: s.advisor, format: s.format}
 		files, err := from.Snapshots()
 		if isEnvironmentError(err) {
 			return nil, err

@@ -18,6 +18,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/disktest"
 )
@@ -95,7 +96,7 @@ func TestLockNamesItsHolder(t *testing.T) {
 	openTestDir(t, dir)
 	var err error
 	synctest.Test(t, func(*testing.T) { // Open waits for the other process to shut down
-		_, err = Open(dir, 2, quietLog)
+		_, err = Open(dir, 2, flagname.Pontoon, quietLog)
 	})
 	holder := fmt.Sprintf("%s is in use by process %d", dir, os.Getpid())
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), holder) {
@@ -137,7 +138,7 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 	must(t, d.MarkRemoved("member 1 was removed"))
 	d.mustClose(t)
 	for range 2 {
-		_, err := Open(w.dir, 1, quietLog)
+		_, err := Open(w.dir, 1, flagname.Pontoon, quietLog)
 		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "was removed") {
 			t.Fatalf("a removed member: %v", err)
 		}
@@ -145,7 +146,7 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 	// A file that cannot be read must not allow the start.
 	path := filepath.Join(w.dir, "removed")
 	must(t, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))
-	_, err := Open(w.dir, 1, quietLog)
+	_, err := Open(w.dir, 1, flagname.Pontoon, quietLog)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "may have been removed") {
 		t.Fatalf("a file that cannot be read: %v", err)
 	}

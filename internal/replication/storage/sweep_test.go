@@ -20,6 +20,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/handshake"
 	"pontoon/internal/testing/disktest"
@@ -175,7 +176,7 @@ func (f *fixture) start(t *testing.T) (wrong string, refusal error) {
 			wrong = fmt.Sprint("panic: ", p)
 		}
 	}()
-	d, err := Open(f.dir, 1, quietLog)
+	d, err := Open(f.dir, 1, flagname.Pontoon, quietLog)
 	if err != nil {
 		return "", err
 	}

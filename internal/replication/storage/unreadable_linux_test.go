@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/testing/disktest"
 )
@@ -191,7 +192,7 @@ func TestOpenWithUnknownContent(t *testing.T) {
 		must(t, openTestDir(t, dir).Close())
 		must(t, os.RemoveAll(filepath.Join(dir, name)))
 		must(t, os.Symlink(name, filepath.Join(dir, name)))
-		d, err := Open(dir, 1, zap.NewNop())
+		d, err := Open(dir, 1, flagname.Pontoon, zap.NewNop())
 		if err == nil {
 			must(t, d.Close())
 		}

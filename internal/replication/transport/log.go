@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/logging"
 )
 
@@ -16,12 +17,15 @@ import (
 type rafthttpCore struct {
 	zapcore.Core
 	logsConnections bool
+	names           flagname.Style
 }
 
-func (t *Transport) filterLog(c zapcore.Core) zapcore.Core { return rafthttpCore{c, t.LogsConnections} }
+func (t *Transport) filterLog(c zapcore.Core) zapcore.Core {
+	return rafthttpCore{c, t.LogsConnections, t.Call.Names}
+}
 
 func (c rafthttpCore) With(fields []zapcore.Field) zapcore.Core {
-	return rafthttpCore{c.Core.With(fields), c.logsConnections}
+	return rafthttpCore{c.Core.With(fields), c.logsConnections, c.names}
 }
 
 func (c rafthttpCore) Check(e zapcore.Entry, to *zapcore.CheckedEntry) *zapcore.CheckedEntry {
@@ -37,7 +41,7 @@ func (c rafthttpCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	if isAboutOtherCluster(e) {
 		e.Level = zapcore.WarnLevel
 		e.Message = "a peer has data from another cluster; if it still runs etcd, replace its binary with Pontoon; " +
-			"otherwise, fix --cluster or --data-dir on one of the two"
+			"otherwise, fix " + c.names.Flag("cluster") + " or --data-dir on one of the two"
 	}
 	e.Message = logging.Harmless(e.Message)
 

@@ -170,7 +170,7 @@ func (t *Transport) rejectOtherCluster(ctx context.Context, h http.Header) (stat
 		return t.stopFormerMember(ctx, uint64(id), h.Get("X-PeerURLs"))
 	}
 
-	hint := "one of the two has a wrong --cluster or --data-dir: " +
+	hint := "one of the two has a wrong " + t.Call.Names.Flag("cluster") + " or --data-dir: " +
 		"compare cluster_id in /v1/status and the members in /v1/members of both"
 	if len(table.Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
 		hint = "that cluster's members expect this member at its URL: if this member has lost its data and has " +

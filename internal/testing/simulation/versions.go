@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/storage"
@@ -43,7 +44,7 @@ func (w *world) chooseVersion(m *member, r *storage.Loaded) {
 	if w.prof.versions && !w.healed && w.versions.Chance(0.4) {
 		m.level = 1 + w.versions.IntN(newestLevel)
 	}
-	if r.Snap.Index > 0 && storage.CheckLevel(m.level, r.Table()) != nil {
+	if r.Snap.Index > 0 && storage.CheckLevel(m.level, r.Table(), flagname.Pontoon) != nil {
 		w.cover.Hit("level/refused")
 		m.level = r.Table().Level()
 	}
