@@ -29,7 +29,6 @@ type Behavior struct {
 	anyHost       bool // without AllowedHosts, requests may have any Host header
 	capsDataLimit bool // MaxDataBytes is reduced to what fits in memory
 	nestsDataDir  bool // the files are in member/pontoon under --data-dir
-	rewordsAdvice bool // see Reword
 }
 
 // etcdBehavior lists all the ways in which pontoon etcd differs from pontoon once etcd's settings have been translated.
@@ -44,7 +43,6 @@ var etcdBehavior = Behavior{
 	anyHost:          true, // this is the default of --host-whitelist
 	capsDataLimit:    true, // --quota-backend-bytes is sized for a disk
 	nestsDataDir:     true, // scripts reset, move and restore a member through DATA/member
-	rewordsAdvice:    true, // the member does not accept Pontoon's flags
 
 	Names: flagname.Etcd, // the member does not accept Pontoon's flags
 }

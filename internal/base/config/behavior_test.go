@@ -21,7 +21,6 @@ func TestBehavior(t *testing.T) {
 		anyHost:          true,
 		capsDataLimit:    true,
 		nestsDataDir:     true,
-		rewordsAdvice:    true,
 		Names:            flagname.Etcd,
 	}
 	type protection struct{ anonymous, tokens, clientTLS, peerTLS bool }

@@ -59,6 +59,7 @@ func (c Certificate) checkComplete(prefix string) error {
 		"(also if set as environment variables, such as PONTOON_CA)", prefix)
 }
 
+// own flags: this is the help for Pontoon's flags
 func (c *Credentials) flags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.SecretFile, "secret-file", "",
 		"`file` with the cluster secret, as printed by pontoon secret: enables TLS and tokens on all ports")
@@ -101,6 +102,7 @@ func (c *Credentials) ClientFlags() string {
 	case c.SecretFile != "":
 		return " --secret-file " + shell.Quote(c.SecretFile)
 	case c.Secure():
+		// own flags: these belong to a command
 		return " --ca " + shell.Quote(c.Clients.CA) + " --token TOKEN"
 	}
 	return ""
@@ -158,6 +160,7 @@ func (c *Config) checkCredentials() error {
 		}
 	}
 	if c.Peers.Cert != "" && !c.Secure() {
+		// own flags: with etcd's settings, the function has returned above
 		return usageError("--peer-cert protects only the peer port; for clients, add --cert or --secret-file")
 	}
 	return nil
@@ -171,6 +174,7 @@ func (c *Config) checkExposed(e Endpoint) error {
 	if c.Secure() || c.AllowsAnonymous() {
 		return nil
 	}
+	// own flags: etcd's settings always allow anonymous clients
 	return usageError(`%s (%s) is reachable from other machines but not protected; use one of
   --secret-file FILE        one secret for all members, created by pontoon secret: TLS and tokens
   --cert, --key, --ca FILE  the same with your own certificates

@@ -12,7 +12,7 @@ import (
 	"pontoon/internal/base/config"
 )
 
-// Each file keeps its earlier lines, and gets all new ones after they were reworded.
+// Each file keeps its earlier lines, and gets all new ones.
 func TestOutputs(t *testing.T) {
 	paths := []string{filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "new")}
 	if err := os.WriteFile(paths[0], []byte("earlier\n"), 0o600); err != nil {
@@ -26,8 +26,8 @@ func TestOutputs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	log.With(zap.String("hint", "fix --id")).Info("fix --id")
-	log.Last("fix --id")
+	log.With(zap.String("hint", "fix --name")).Info("fix --name")
+	log.Last("fix --name")
 	if err := log.Sync(); err != nil {
 		t.Fatal(err)
 	}

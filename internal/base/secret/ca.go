@@ -164,6 +164,7 @@ func (ca *CA) issue(uri *url.URL, hosts []string, now, until time.Time, usages .
 		return nil, fmt.Errorf("certificate of %v: %w", uri, err)
 	}
 	if _, err := x509.ParseCertificate(der); err != nil { // CreateCertificate does not check the host of a URI
+		// own flags: a member with etcd's settings has no secret
 		return nil, fmt.Errorf("%w; with a secret, --cluster-token must have the form of an ASCII host name", err)
 	}
 	private, err := x509.MarshalPKCS8PrivateKey(key)

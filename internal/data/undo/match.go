@@ -254,6 +254,7 @@ func (m *Match) count(size *txnSize, v *Version) error {
 		detail := fmt.Sprintf("the key %s has %d bytes; the limit is %d", errs.Quote(v.Key), len(v.Key), m.MaxKeyBytes)
 		return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: "use a shorter name"}
 	case int64(len(v.Value)) > m.MaxValueBytes:
+		// own flags: this is a response to a client
 		detail := fmt.Sprintf("the value of %s has %d bytes; the limit is %d (--max-value-bytes)",
 			errs.Quote(v.Key), len(v.Value), m.MaxValueBytes)
 		return &errs.Error{Err: errs.TooLarge, Detail: detail, Hint: "remove the key from the source, or raise the limit"}

@@ -169,6 +169,8 @@ func limitClients(l net.Listener, maxConns int) *BoundedListener {
 
 // ListenError returns why a port could not be opened, and what to do about it. flag names the flag that determined
 // addr, which is --port or --cluster if there is no --listen-client or --listen-peer.
+//
+// own flags: with etcd's settings, flag is never --port or --cluster
 func ListenError(err error, addr, flag string) error {
 	hint := "fix " + flag
 	switch {

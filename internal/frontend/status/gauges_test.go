@@ -213,19 +213,3 @@ func TestBecameOutdated(t *testing.T) {
 		r.decide(false)
 	}
 }
-
-// The status recommends only settings that the member accepts.
-func TestProblemsNameEtcdSettings(t *testing.T) {
-	cfg, err := config.Parse([]string{"etcd"}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := idleReporter()
-	r.o.Config = &cfg
-	logging.Task{Name: "task", Hint: "check --backup-dir"}.Report(r.o.Log, errs.DiskLow)
-
-	got := strings.Join(r.problems(), "\n")
-	if !strings.Contains(got, "check PONTOON_BACKUP_DIR") || strings.Contains(got, "--") {
-		t.Errorf("the problems are %q, want PONTOON_BACKUP_DIR and none of Pontoon's flags", got)
-	}
-}

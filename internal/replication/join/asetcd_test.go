@@ -65,7 +65,7 @@ func TestLostDataAdviceNamesEtcdctl(t *testing.T) {
 	}
 	const want = "Check --data-dir and that the disk is mounted. Only if the data is lost, " +
 		"start it once with PONTOON_REPLACE=true, or run etcdctl member remove ab and etcdctl member add"
-	if got := cfg.Reword(err.Error()); !strings.HasSuffix(got, want) {
+	if got := err.Error(); !strings.HasSuffix(got, want) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
@@ -81,7 +81,7 @@ func TestMemberCommandsAsEtcd(t *testing.T) {
 		moveCommand(&cfg, table, 0xab):                "etcdctl member update ab --peer-urls " + cfg.PeerURL(),
 		cfg.RemoveCommand(0xab):                       "etcdctl member remove ab",
 	} {
-		if got := cfg.Reword(got); got != want {
+		if got != want {
 			t.Errorf("the command is %q, want %q", got, want)
 		}
 	}
