@@ -29,11 +29,13 @@ func (r *Reporter) awaitsRestore(ctx context.Context) (bool, error) {
 	return err == nil, err
 }
 
+var awaitingRestore = errs.AwaitingRestore.Error() + ", and refuses clients: " + restoreHint
+
 // restoreProblems describes the result of awaitsRestore for operators.
 func restoreProblems(awaits bool, err error) []string {
 	switch {
 	case awaits:
-		return []string{errs.AwaitingRestore.Error() + ", and refuses clients: " + restoreHint}
+		return []string{awaitingRestore}
 	case err != nil:
 		return []string{"this member refuses clients until it learns whether the cluster has been restored: " + err.Error()}
 	}
@@ -46,7 +48,7 @@ func (r *Reporter) MonitorRestore(ctx context.Context, mayBeClosed func() bool) 
 	for mayBeClosed() {
 		if time.Since(logged) >= restoreReminders {
 			if awaits, _ := r.awaitsRestore(ctx); awaits { // MonitorAvailability logs why reads fail
-				r.o.Log.Warn(restoreProblems(true, nil)[0])
+				r.o.Log.Warn(awaitingRestore)
 				logged = time.Now()
 			}
 		}

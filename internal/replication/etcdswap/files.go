@@ -87,6 +87,14 @@ func (d Dir) Pending(hasOwnData bool) (bool, error) {
 	return false, nil
 }
 
+// CheckSuperseded returns the error of Pending for a member that has data in Pontoon's format. It fails if etcd's files
+// are inaccessible, or if etcd may have run since the swap.
+func (d Dir) CheckSuperseded() error {
+	const hasOwnData = true
+	_, err := d.Pending(hasOwnData)
+	return err
+}
+
 func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", storage.ErrRefused, fmt.Errorf(format, args...))
 }

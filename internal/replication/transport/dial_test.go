@@ -129,23 +129,23 @@ func TestResolver(t *testing.T) {
 			name    string
 			after   time.Duration
 			respond func(context.Context) ([]string, error)
-			refresh bool
+			mode    lookupMode
 			want    string
 			took    time.Duration
 		}{
-			{"the first lookup", 0, slow, false, "[a] <nil>", 5 * time.Second},
-			{"too soon for another", 0, dnsDown, true, "[a] <nil>", 0},
-			{"no new connection", time.Hour, dnsDown, false, "[a] <nil>", 0},
-			{"a failure", 0, dnsDown, true, "[a] " + dnsDownText, 0},
-			{"new addresses", lookupInterval, resolvesTo("b", "c"), true, "[b c] <nil>", 0},
-			{"no response", lookupInterval, dnsHangs, true, "[b c] <nil>", lookupWait},
-			{"still no response", time.Second, dnsDown, true, "[b c] <nil>", 0},
-			{"after the timeout", lookupTimeout, resolvesTo("d"), true, "[d] <nil>", 0},
+			{"the first lookup", 0, slow, reuseLookup, "[a] <nil>", 5 * time.Second},
+			{"too soon for another", 0, dnsDown, repeatLookup, "[a] <nil>", 0},
+			{"no new connection", time.Hour, dnsDown, reuseLookup, "[a] <nil>", 0},
+			{"a failure", 0, dnsDown, repeatLookup, "[a] " + dnsDownText, 0},
+			{"new addresses", lookupInterval, resolvesTo("b", "c"), repeatLookup, "[b c] <nil>", 0},
+			{"no response", lookupInterval, dnsHangs, repeatLookup, "[b c] <nil>", lookupWait},
+			{"still no response", time.Second, dnsDown, repeatLookup, "[b c] <nil>", 0},
+			{"after the timeout", lookupTimeout, resolvesTo("d"), repeatLookup, "[d] <nil>", 0},
 		} {
 			time.Sleep(step.after)
 			dns.set(step.respond)
 			start := time.Now()
-			addrs, err := dns.resolve(t.Context(), peerHost, step.refresh)
+			addrs, err := dns.resolve(t.Context(), peerHost, step.mode)
 			if got, took := fmt.Sprint(addrs, err), time.Since(start); got != step.want || took != step.took {
 				t.Errorf("%s: %s after %v, want %s after %v", step.name, got, took, step.want, step.took)
 			}
@@ -162,7 +162,10 @@ func TestConnectWhileDNSIsDown(t *testing.T) {
 			dns := newTestDNS("127.0.0.1")
 			a, b := connectedByName(t, dns, calls)
 			dns.set(dnsDown)
-			poll.Until(t, "a failed lookup", func() bool { _, err := dns.resolve(t.Context(), peerHost, true); return err != nil })
+			poll.Until(t, "a failed lookup", func() bool {
+				_, err := dns.resolve(t.Context(), peerHost, repeatLookup)
+				return err != nil
+			})
 			old := a.link(b.ID)
 			a.Reconnect(b.ID)
 			poll.Until(t, "new connections", func() bool { return a.link(b.ID) != old && !a.ActiveSince(b.ID).IsZero() })
@@ -290,7 +293,7 @@ func TestOnlyLastingDNSFaultsAreProblems(t *testing.T) {
 		} {
 			dns.set(step.respond)
 			if step.connects {
-				_, _ = dns.resolve(t.Context(), peerHost, true) // checkLookup reports the result
+				_, _ = dns.resolve(t.Context(), peerHost, repeatLookup) // checkLookup reports the result
 			}
 			for range step.seconds {
 				time.Sleep(time.Second)
