@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/flagname"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/cli/display"
@@ -58,29 +59,20 @@ func (s survey) historyAdvice() string {
 		case api.DiskLow:
 			return "the history was shortened for lack of disk space: to keep more, free some space or enlarge the volumes"
 		case api.MemoryLow:
-			return s.reword(status.ID, "the history was shortened for lack of memory: "+
-				"to keep more, add memory, raise --max-data-bytes if it is set, and restart the members")
+			return "the history was shortened for lack of memory: to keep more, add memory, raise " +
+				s.flag(status.ID, "max-data-bytes") + " if it is set, and restart the members"
 		}
 	}
 	return ""
 }
 
-// reword returns advice in terms of the settings that a member accepts. Only a member with etcd's settings has a given
-// name.
-func (s survey) reword(id uint64, advice string) string {
+// flag returns the setting that a member accepts for one of Pontoon's flags. Only a member with etcd's settings has a
+// given name.
+func (s survey) flag(id uint64, name string) string {
 	if s.name(id) == display.MemberName(id, "") {
-		return advice
+		return flagname.Pontoon.Flag(name)
 	}
-	return config.RewordForEtcd(advice)
-}
-
-// rewordAdvice applies reword to the advice for each member.
-func (s survey) rewordAdvice() {
-	for _, m := range s {
-		for i, advice := range m.advice {
-			m.advice[i] = s.reword(m.ID, advice)
-		}
-	}
+	return flagname.Etcd.Flag(name)
 }
 
 // adviseEachMember adds the advice that follows from a member's own status: its peer port bypasses authentication, it
@@ -91,8 +83,8 @@ func (s survey) adviseEachMember() {
 			s[i].advice = append(s[i].advice, config.PeerPortAdvice)
 		}
 		if sizes := m.status.Sizes; sizes.VolumeLimitBytes > 0 && sizes.DataBytes > sizes.VolumeLimitBytes {
-			s[i].advice = append(s[i].advice, "the volume is too small for the data and --disk-reserve, "+
-				"so writes may stop: enlarge it")
+			s[i].advice = append(s[i].advice, "the volume is too small for the data and "+
+				s.flag(m.ID, "disk-reserve")+", so writes may stop: enlarge it")
 		}
 		if b := m.status.Backups; b != nil && b.Shortened {
 			s[i].advice = append(s[i].advice, "backups were deleted or skipped for lack of disk space: "+
@@ -160,8 +152,8 @@ func (s survey) compareFlags() {
 			})
 			others := slices.DeleteFunc(slices.Clone(known), func(o api.Status) bool { return value(o, flag) == own })
 			if 2*len(others) >= len(known) {
-				s[i].advice = append(s[i].advice, fmt.Sprintf("--%s is %s, but %s on member %s: set the same value",
-					flag, own, value(others[0], flag), s.name(others[0].ID)))
+				s[i].advice = append(s[i].advice, fmt.Sprintf("%s is %s, but %s on member %s: set the same value",
+					s.flag(m.ID, flag), own, value(others[0], flag), s.name(others[0].ID)))
 			}
 		}
 	}
@@ -194,7 +186,8 @@ func (s survey) findDataLimit() {
 		} else if !hasLimit(m.status) {
 			continue
 		}
-		s[i].advice = append(s[i].advice, fmt.Sprintf("--max-data-bytes of member %s %s all members to %d MiB: "+
-			"restart it with a higher value or more memory", s.name(m.ID), verb, limit>>20))
+		s[i].advice = append(s[i].advice, fmt.Sprintf("%s of member %s %s all members to %d MiB: "+
+			"restart it with a higher value or more memory",
+			s.flag(m.ID, "max-data-bytes"), s.name(m.ID), verb, limit>>20))
 	}
 }

@@ -98,7 +98,6 @@ func surveyMembers(c *core.Call) (survey, error) {
 	s.adviseEachMember()
 	s.compareFlags()
 	s.findDataLimit()
-	s.rewordAdvice()
 	return s, nil
 }
 
