@@ -25,6 +25,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
@@ -219,7 +220,8 @@ func testUnavailable(n *testNode, want error) {
 		t.Error("a request has succeeded")
 	}
 	_, err := n.store.put(c.ctx(), "k", nil)
-	for _, err := range []error{err, n.store.Sync(c.ctx(), frontend.ReadOptions{}), n.store.RemoveMember(c.ctx(), 9, false)} {
+	syncErr := n.store.Sync(c.ctx(), frontend.ReadOptions{})
+	for _, err := range []error{err, syncErr, n.store.RemoveMember(c.ctx(), 9, membership.KeepQuorum)} {
 		if !errors.Is(err, want) || errs.Find(err).Outcome != api.OutcomeNotApplied {
 			t.Errorf("a new request returned %v, want %v", err, want)
 		}
@@ -695,7 +697,7 @@ func (n *testNode) checkRejects(want error) {
 	})
 	refused("put", func(ctx context.Context) error { _, err := n.store.put(ctx, "refused", nil); return err })
 	refused("watch", func(context.Context) error {
-		_, _, _, err := n.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, true)
+		_, _, _, err := n.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, watch.EntriesFirst)
 		return err
 	})
 }
@@ -736,7 +738,7 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 							n.mustGet("good", "1")
 						}
 					}
-					w, _, _, err := bad.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, false)
+					w, _, _, err := bad.store.Subscribe(watch.Filter{Spans: []record.Span{record.Prefix("")}}, watch.OnlyChanges)
 					must(t, err)
 					defer w.Close()
 					c.waitForCheckpoint()
@@ -887,7 +889,7 @@ func TestRemovalResolvesDifference(t *testing.T) {
 		if len(late.Done()) != 0 {
 			t.Error("a client got a response before the difference was resolved")
 		}
-		must(t, l.store.RemoveMember(c.ctx(), bad.id, false))
+		must(t, l.store.RemoveMember(c.ctx(), bad.id, membership.KeepQuorum))
 		l.waitForStatus(consistency.Consistent)
 		l.mustGet("wrong", "right")
 		<-late.Done()
@@ -1023,7 +1025,7 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := idleStore()
 		go s.Dispatch(t.Context())
-		w, _, _, err := s.Subscribe(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, false)
+		w, _, _, err := s.Subscribe(watch.Filter{Spans: []record.Span{record.SingleKey("k")}}, watch.OnlyChanges)
 		must(t, err)
 		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)
 		for _, status := range []consistency.Status{consistency.Suspect, consistency.Consistent} {

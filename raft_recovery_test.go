@@ -837,7 +837,7 @@ func TestRetiredMemberDoesNotElectRemovedOne(t *testing.T) {
 		restore := c.image(b, false)
 		c.check()
 		c.stop(removed)
-		must(t, c.nodes[a].store.RemoveMember(c.ctx(), removed, false))
+		must(t, c.nodes[a].store.RemoveMember(c.ctx(), removed, membership.KeepQuorum))
 		c.nodes[a].fill("k", 20)
 		restore()
 		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() != handshake.Hello })

@@ -280,7 +280,7 @@ func (n *simNode) Read(o frontend.ReadOptions, kind replica.ReadKind, f func(*kv
 }
 
 func (n *simNode) Subscribe(f watch.Filter) (*watch.Watcher, history.History, error) {
-	w, h, _, err := n.store.Subscribe(f, false)
+	w, h, _, err := n.store.Subscribe(f, watch.OnlyChanges)
 	return w, h, err
 }
 

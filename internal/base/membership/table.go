@@ -102,6 +102,16 @@ type TableChange struct {
 	Was *Member `json:"was,omitempty"`
 }
 
+// Removal says whether a member may be removed if that puts the quorum at risk. See TableChange.Force.
+type Removal int
+
+const (
+	// KeepQuorum refuses the removal if the available members may not form a quorum afterward.
+	KeepQuorum Removal = iota
+	// ForceRemoval allows it anyway.
+	ForceRemoval
+)
+
 // ChangeVersion is the only version of changes that this program creates and accepts.
 const ChangeVersion = 1
 

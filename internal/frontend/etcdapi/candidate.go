@@ -230,7 +230,7 @@ func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) e
 		return err
 	}
 	keys := []record.Span{record.SingleKey(string(c.key)), record.SingleKey(string(ahead.Key))}
-	watcher, _, _, err := c.core.node.Subscribe(watch.Filter{Spans: keys}, false)
+	watcher, _, _, err := c.core.node.Subscribe(watch.Filter{Spans: keys}, watch.OnlyChanges)
 	if err != nil {
 		return err
 	}

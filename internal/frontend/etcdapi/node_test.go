@@ -15,6 +15,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -103,7 +104,7 @@ func (n *testNode) AddMember(_ context.Context, m api.MemberAdd) (api.Member, bo
 	return added, true, nil
 }
 
-func (n *testNode) RemoveMember(_ context.Context, id uint64, _ bool) error {
+func (n *testNode) RemoveMember(_ context.Context, id uint64, _ membership.Removal) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if id == 1 {

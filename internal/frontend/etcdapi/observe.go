@@ -72,7 +72,7 @@ func (s *electionService) Observe(r *epb.LeaderRequest, out epb.Election_Observe
 func (s *electionService) observeLeader(
 	ctx context.Context, candidates record.Span, out func(*epb.LeaderResponse) error,
 ) error {
-	watcher, _, _, err := s.core.node.Subscribe(watch.Filter{Spans: []record.Span{candidates}}, false)
+	watcher, _, _, err := s.core.node.Subscribe(watch.Filter{Spans: []record.Span{candidates}}, watch.OnlyChanges)
 	if err != nil {
 		return err
 	}

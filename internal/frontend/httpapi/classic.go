@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/record"
 	"pontoon/internal/frontend"
 )
@@ -33,9 +34,9 @@ func (c *Call) ParseNewMember() (api.MemberAdd, error) {
 }
 
 // ParseRemoval returns the ID of the member to remove, and whether to remove it even if that puts the quorum at risk.
-func (c *Call) ParseRemoval() (id uint64, force bool, err error) {
+func (c *Call) ParseRemoval() (id uint64, mode membership.Removal, err error) {
 	id, err = c.classicMemberID()
-	return id, c.opt.isOn(optForce), err
+	return id, removalMode(&c.opt), err
 }
 
 // ChangeCluster calls change, subject to the request limits. It returns errs.AmbiguousPath instead if the member's ID

@@ -26,7 +26,7 @@ type longPoll struct {
 //
 // readFirst must be as recent as the options require. It is called after subscribing, so that no change is missed.
 func (p *longPoll) run(get Getter, readFirst func() (record.Entry, int64, error)) (record.Entry, int64, error) {
-	w, _, _, err := p.watchers.subscribe(watch.Filter{Spans: []record.Span{record.SingleKey(p.key)}}, onlyChanges)
+	w, _, _, err := p.watchers.subscribe(watch.Filter{Spans: []record.Span{record.SingleKey(p.key)}}, watch.OnlyChanges)
 	if err != nil {
 		return record.Entry{}, 0, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/frontend"
 )
 
@@ -100,13 +101,21 @@ func (c memberCall) add() error {
 	return c.out.writeJSON(http.StatusCreated, added)
 }
 
+// removalMode returns the kind of removal that the query options ask for.
+func removalMode(o *options) membership.Removal {
+	if o.isOn(optForce) {
+		return membership.ForceRemoval
+	}
+	return membership.KeepQuorum
+}
+
 func (c memberCall) remove() error {
 	id, err := c.id()
 	if err != nil {
 		return err
 	}
-	force := c.opt.isOn(optForce)
-	return c.respondToChange(func(ctx context.Context) error { return c.cluster.RemoveMember(ctx, id, force) })
+	mode := removalMode(c.opt)
+	return c.respondToChange(func(ctx context.Context) error { return c.cluster.RemoveMember(ctx, id, mode) })
 }
 
 func (c memberCall) update() error {

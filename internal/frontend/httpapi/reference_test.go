@@ -114,11 +114,13 @@ func (b *referenceBackend) Leases(
 	return b.Store.Leases(ctx, from, limit, o)
 }
 
-func (b *referenceBackend) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
+func (b *referenceBackend) Subscribe(
+	f watch.Filter, start watch.Start,
+) (*watch.Watcher, history.History, *kv.View, error) {
 	if b.fake.err != nil {
 		return nil, history.History{}, nil, b.fake.err
 	}
-	return b.Store.Subscribe(f, initial)
+	return b.Store.Subscribe(f, start)
 }
 
 // fixLeaseIDs skips the lease IDs that depend on the time, so that the next one is 9000000000000001.

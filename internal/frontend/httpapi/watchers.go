@@ -28,16 +28,8 @@ func newWatchers(c *Call) watchers {
 	}
 }
 
-// watchStart says what a watch gets before the changes.
-type watchStart uint8
-
-const (
-	onlyChanges  watchStart = iota
-	entriesFirst            // the entries at the moment of subscribing
-)
-
-// subscribe starts a watcher, which the caller must pass to unsubscribe. The view is nil with onlyChanges.
-func (ws *watchers) subscribe(f watch.Filter, start watchStart) (*watch.Watcher, history.History, *kv.View, error) {
+// subscribe starts a watcher, which the caller must pass to unsubscribe. The view is nil with watch.OnlyChanges.
+func (ws *watchers) subscribe(f watch.Filter, start watch.Start) (*watch.Watcher, history.History, *kv.View, error) {
 	slots := &ws.req.Access.Watches
 	if !ws.slots.mayWait() {
 		return nil, history.History{}, nil, errs.LimitWaiters.Wrap(errs.TooManyWatches)
@@ -45,7 +37,7 @@ func (ws *watchers) subscribe(f watch.Filter, start watchStart) (*watch.Watcher,
 	if !slots.Acquire(ws.req.Principal(), access.MaxWatches) {
 		return nil, history.History{}, nil, errs.TooManyWatches
 	}
-	w, h, view, err := ws.store.Subscribe(f, start == entriesFirst)
+	w, h, view, err := ws.store.Subscribe(f, start)
 	if err != nil {
 		slots.Release(ws.req.Principal())
 		return nil, h, nil, err

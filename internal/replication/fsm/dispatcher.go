@@ -69,16 +69,16 @@ func (d Dispatcher) FlushWatches(ctx context.Context) {
 }
 
 // Subscribe starts a watch from this member's current state. The watcher receives all revisions after that of the
-// returned history. With initial, Subscribe also returns a view of the data at that revision.
+// returned history. With watch.EntriesFirst, Subscribe also returns a view of the data at that revision.
 //
 // Subscribe does not hold the data's lock, because the hub may be busy with a large revision. If the watcher misses
 // changes as a result, Subscribe tries again. The last attempt may return a closed watcher, and the client starts over.
-func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, history.History, *kv.View, error) {
+func (d Dispatcher) Subscribe(f watch.Filter, mode watch.Start) (*watch.Watcher, history.History, *kv.View, error) {
 	if err := d.shared.Status.Load().CheckConsistent(); err != nil {
 		return nil, history.History{}, nil, err
 	}
 	for attempt := 1; ; attempt++ {
-		start, state := d.startingPoint(initial)
+		start, state := d.startingPoint(mode)
 		watcher, err := d.shared.Watches.Add(f, start.Revision())
 		if err != nil {
 			return nil, start, nil, err
@@ -95,7 +95,7 @@ func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, his
 		}
 
 		start = start.Visible(f.ShowHidden)
-		if !initial {
+		if mode == watch.OnlyChanges {
 			return watcher, start, nil, nil
 		}
 		view, _ := state.View(0) // the current revision always exists
@@ -103,9 +103,9 @@ func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, his
 	}
 }
 
-// startingPoint returns the current history and, with initial, a clone of the data at the same revision.
-func (d Dispatcher) startingPoint(initial bool) (history.History, *kv.State) {
-	if !initial {
+// startingPoint returns the current history and, with watch.EntriesFirst, a clone of the data at that revision.
+func (d Dispatcher) startingPoint(mode watch.Start) (history.History, *kv.State) {
+	if mode == watch.OnlyChanges {
 		return d.data.History(), nil
 	}
 	state := d.data.Clone()
