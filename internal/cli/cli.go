@@ -126,7 +126,7 @@ func flagError(c *cobra.Command, err error) error {
 	if unknown.GetSpecifiedName() == "port" && c.Flags().Lookup("endpoints") != nil { // the server has this flag
 		return core.Exit(2, "unknown flag --port; to choose a member, use --endpoints HOST:PORT")
 	}
-	if strings.HasSuffix(text.Error(), "?") {
+	if _, isQuestion := errors.AsType[*config.MisspelledFlagError](text); isQuestion {
 		return fmt.Errorf("%w If it is an argument, put -- before it", text)
 	}
 	return fmt.Errorf("%w; if it is an argument, put -- before it", text)

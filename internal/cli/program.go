@@ -86,6 +86,9 @@ func memberExitCode(err error, log *logging.Log) int {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return 0
 	}
+	if errors.Is(err, storage.ErrRefused) {
+		err = fmt.Errorf("refusing to start: %w", err)
+	}
 	log.Last("pontoon: " + strings.ReplaceAll(err.Error(), "\n", "; "))
 	switch {
 	case errors.Is(err, config.ErrUsage):

@@ -62,6 +62,13 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 	return args
 }
 
+// MisspelledFlagError is the error for an unknown flag that resembles a known one. Its text is a question.
+type MisspelledFlagError struct{ name, closest string }
+
+func (e *MisspelledFlagError) Error() string {
+	return "unknown flag --" + e.name + "; did you mean --" + e.closest + "?"
+}
+
 // ExplainFlagError rewrites a pflag error to say what would be valid. It returns other errors unchanged.
 func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 	return explainFlagError(fs, err, flagname.Pontoon)
@@ -71,13 +78,14 @@ func explainFlagError(fs *pflag.FlagSet, err error, names flagname.Style) error 
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		var all []string
 		fs.VisitAll(func(f *pflag.Flag) { all = append(all, f.Name) })
-		text := "unknown flag --" + unknown.GetSpecifiedName()
-		if closest := closestWord(unknown.GetSpecifiedName(), all); closest != "" {
-			text += "; did you mean --" + closest + "?"
-		} else if letters := unknown.GetSpecifiedShortnames(); letters != "" { // such as a negative number
-			text = "unknown flag -" + letters
+		name := unknown.GetSpecifiedName()
+		if closest := closestWord(name, all); closest != "" {
+			return &MisspelledFlagError{name: name, closest: closest}
 		}
-		return errors.New(text)
+		if letters := unknown.GetSpecifiedShortnames(); letters != "" { // such as a negative number
+			return errors.New("unknown flag -" + letters)
+		}
+		return errors.New("unknown flag --" + name)
 	}
 	if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		f := invalid.GetFlag()

@@ -96,7 +96,7 @@ func (d Dir) CheckSuperseded() error {
 }
 
 func refuse(format string, args ...any) error {
-	return fmt.Errorf("%w: %w", storage.ErrRefused, fmt.Errorf(format, args...))
+	return storage.Refusef(format, args...)
 }
 
 // databasePath returns the path of etcd's database during the swap.

@@ -139,7 +139,7 @@ func TestForceAfterInterruptedExchange(t *testing.T) {
 		must(t, os.Rename(filepath.Join(dir, name), filepath.Join(dir, "alone", name)))
 	}
 	must(t, os.RemoveAll(filepath.Join(dir, "synced")))
-	if _, err := ForceNewCluster(t.Context(), dir, 0, zap.NewNop()); !errors.Is(err, errNothingToForce) {
-		t.Errorf("ForceNewCluster returned %v, want %v", err, errNothingToForce)
+	if _, err := ForceNewCluster(t.Context(), dir, 0, zap.NewNop()); !errors.As(err, new(nothingToForceError)) {
+		t.Errorf("ForceNewCluster returned %v, want a nothingToForceError", err)
 	}
 }

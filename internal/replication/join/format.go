@@ -23,9 +23,9 @@ var errUnknownFormat = errors.New("this member cannot determine the format of th
 
 // unknownFormat returns the error for a member without data whose peer at url is too old to tell it the format.
 func (j *Joiner) unknownFormat(url string) error {
-	return fmt.Errorf("%w: %w, because %s runs an earlier build; the cluster was not changed; start this member with "+
+	return storage.Refusef("%w, because %s runs an earlier build; the cluster was not changed; start this member with "+
 		"that build, and upgrade it afterward, or upgrade another member first",
-		storage.ErrRefused, errUnknownFormat, withScheme(&j.Cfg, url))
+		errUnknownFormat, withScheme(&j.Cfg, url))
 }
 
 // queryFormat returns the format of the cluster that info describes, or zero if none of its running members can tell.

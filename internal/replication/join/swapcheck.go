@@ -23,7 +23,7 @@ import (
 // This file contains the checks that a member runs before it locks etcd out. The dry run calls the exported ones.
 
 func leftUnchanged(err error) error {
-	return fmt.Errorf("%w: etcd's data was left unchanged: %w", storage.ErrRefused, err)
+	return storage.Refusef("etcd's data was left unchanged: %w", err)
 }
 
 // CheckLauncher returns an error if Gardener's sidecar etcd-backup-restore manages the data directory. The sidecar takes

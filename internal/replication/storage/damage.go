@@ -63,7 +63,7 @@ func (a advisor) replaceHint() string {
 
 // unreadable returns the error with which a member refuses to start after an error of the environment.
 func (a advisor) unreadable(cause error) error {
-	return fmt.Errorf("%w: %w; %w", ErrRefused, cause, a.environmentHint(cause))
+	return Refusef("%w; %w", cause, a.environmentHint(cause))
 }
 
 // isEnvironmentError reports whether err contains a failed system call that says nothing about the content of a file,

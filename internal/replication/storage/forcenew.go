@@ -38,7 +38,7 @@ import (
 func (s *Store) ForceNewCluster(loaded *Loaded) (*membership.Table, error) {
 	next, err := loaded.forcedCluster()
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrRefused, s.LogDir(), err)
+		return nil, Refusef("%s: %w", s.LogDir(), err)
 	}
 	if err := s.writeForced(next); err != nil {
 		return nil, fmt.Errorf("%w: force a new cluster: %w", ErrDisk, err)

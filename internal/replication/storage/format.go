@@ -58,8 +58,8 @@ func (s *Store) checkFormat() (format int, isNew bool, err error) {
 	format, err = readFormat(dir)
 	switch {
 	case isEtcds:
-		return 0, false, fmt.Errorf("%w: %s contains etcd's member directory and was left unchanged; to continue with "+
-			"etcd's data, use etcd's settings (see pontoon help etcd); otherwise, move that directory away", ErrRefused, dir)
+		return 0, false, Refusef("%s contains etcd's member directory and was left unchanged; to continue with "+
+			"etcd's data, use etcd's settings (see pontoon help etcd); otherwise, move that directory away", dir)
 	case etcdErr != nil:
 		return 0, false, s.advisor.dataDirError(dir, etcdErr)
 	case errors.Is(err, fs.ErrNotExist):
@@ -68,17 +68,17 @@ func (s *Store) checkFormat() (format int, isNew bool, err error) {
 		if hasOwnLockFile(dir) || ReadOwner(dir).MemberID != 0 {
 			return 0, false, nil // Load reports the damage
 		}
-		return 0, false, fmt.Errorf("%w: %s has an invalid format file and does not appear to belong to a member, "+
-			"so it was not changed; check --data-dir; %s", ErrRefused, dir, s.advisor.replaceHint())
+		return 0, false, Refusef("%s has an invalid format file and does not appear to belong to a member, "+
+			"so it was not changed; check --data-dir; %s", dir, s.advisor.replaceHint())
 	case err != nil:
 		return 0, false, s.advisor.dataDirError(dir, err)
 	case format == 0:
 		return 0, false, missingFormatError(dir)
 	case format < Format12:
-		return 0, false, fmt.Errorf("%w: %s has format %d, which this version cannot open, and was not changed; %s",
-			ErrRefused, dir, format, EarlierFormatHint)
+		return 0, false, Refusef("%s has format %d, which this version cannot open, and was not changed; %s",
+			dir, format, EarlierFormatHint)
 	case format > CurrentFormat:
-		return 0, false, fmt.Errorf("%w: %s has format %d and was not changed: %w", ErrRefused, dir, format, codec.ErrUnknownVersion)
+		return 0, false, Refusef("%s has format %d and was not changed: %w", dir, format, codec.ErrUnknownVersion)
 	}
 	return format, false, nil
 }
@@ -110,14 +110,14 @@ type NoFormatError struct {
 }
 
 func (e *NoFormatError) Error() string {
-	return fmt.Sprintf("%v: %s is %s, and the directory was not changed", ErrRefused, filepath.Join(e.dir, formatFile), e.problem)
+	return fmt.Sprintf("%s is %s, and the directory was not changed", filepath.Join(e.dir, formatFile), e.problem)
 }
 
 func (e *NoFormatError) Unwrap() error { return ErrRefused }
 
 func missingFormatError(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, "snap", "db")); err == nil { // etcd's log is also named wal
-		return fmt.Errorf("%w: %s is etcd's member directory; set --data-dir to its parent", ErrRefused, dir)
+		return Refusef("%s is etcd's member directory; set --data-dir to its parent", dir)
 	}
 	return &NoFormatError{dir: dir, problem: "missing"}
 }
@@ -199,9 +199,9 @@ func CheckLevel(level int, table *membership.Table, names flagname.Style) error 
 	if table.ClusterLevel <= level {
 		return nil
 	}
-	return fmt.Errorf("%w: the cluster uses level %d, but this member supports only level %d; "+
+	return Refusef("the cluster uses level %d, but this member supports only level %d; "+
 		"install the newer version of Pontoon that the cluster has used, and run it without %s",
-		ErrRefused, table.Level(), level, names.Flag("max-level"))
+		table.Level(), level, names.Flag("max-level"))
 }
 
 // CheckNotNewer returns an error that wraps ErrRefused if the files need a newer version of Pontoon. A field that this
@@ -211,7 +211,7 @@ func (s *Store) CheckNotNewer() error {
 	loaded, err := s.salvage(headerOnly)
 	switch {
 	case errors.Is(err, codec.ErrUnknownVersion):
-		return fmt.Errorf("%w: %w", ErrRefused, err)
+		return Refuse(err)
 	case loaded == nil: // nothing shows the level
 		return nil
 	}

@@ -125,7 +125,7 @@ func (s *Store) loadSmallFiles() error {
 		return s.advisor.unreadable(err)
 	}
 	if retired {
-		return fmt.Errorf("%w: %w", ErrRefused, ErrRetired)
+		return Refuse(ErrRetired)
 	}
 
 	if _, err := readFormat(s.Dir); err != nil {
@@ -206,7 +206,7 @@ func (s *Store) readFrom(index uint64) (*Loaded, *logContent, error) {
 
 	loaded.Snap, loaded.State, err = s.readRecordedSnapshot(content.snapshots[at])
 	if errors.Is(err, codec.ErrUnknownVersion) {
-		return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
+		return nil, nil, Refuse(err)
 	}
 	if err != nil {
 		return nil, nil, s.advisor.damaged("no usable snapshot in %s: %w", s.SnapshotDir(), err)
@@ -248,8 +248,8 @@ func (s *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
 	if err != nil {
 		err = s.advisor.damaged("the log in %s is damaged: %w", s.LogDir(), err)
 	} else if content.meta.MemberID != s.id {
-		err = fmt.Errorf("%w: %s belongs to member %d, but %s is %d; fix --data-dir or %[4]s",
-			ErrRefused, s.Dir, content.meta.MemberID, s.advisor.names.Flag("id"), s.id)
+		err = Refusef("%s belongs to member %d, but %s is %d; fix --data-dir or %[3]s",
+			s.Dir, content.meta.MemberID, s.advisor.names.Flag("id"), s.id)
 	}
 	return &Loaded{Meta: content.meta, Hard: content.hard, Entries: ents, State: kv.NewState()}, content, err
 }

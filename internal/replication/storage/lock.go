@@ -34,7 +34,7 @@ func (s *Store) lockForWriting() error {
 		return err
 	}
 	if err := s.checkLogDir(); err != nil {
-		return fmt.Errorf("%w: %w", ErrRefused, err)
+		return Refuse(err)
 	}
 	lock, err := s.awaitLock(filepath.Join(s.Dir, lockFile), tryLockExclusive)
 	if err != nil {
@@ -77,8 +77,8 @@ func (s *Store) awaitLock(path string, tryLock func(string) (*fileutil.LockedFil
 		if time.Now().After(deadline) {
 			holder, _ := os.ReadFile(filepath.Join(s.Dir, lockFile)) // only for the error text
 			process := cmp.Or(strings.TrimSpace(string(holder)), "another process")
-			return nil, fmt.Errorf("%w: %s is in use by %s; stop that process, or check %s and --data-dir",
-				ErrRefused, s.Dir, process, s.advisor.names.Flag("id"))
+			return nil, Refusef("%s is in use by %s; stop that process, or check %s and --data-dir",
+				s.Dir, process, s.advisor.names.Flag("id"))
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

@@ -41,8 +41,8 @@ func (s *Store) Retired() (*Retirement, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("%w: %w, but %s cannot be read: %w; %s",
-			ErrRefused, ErrRetired, s.retiredPath(), err, s.advisor.replaceHint())
+		return nil, Refusef("%w, but %s cannot be read: %w; %s",
+			ErrRetired, s.retiredPath(), err, s.advisor.replaceHint())
 	}
 	return retirement, nil
 }
@@ -54,8 +54,8 @@ func (s *Store) Retired() (*Retirement, error) {
 func (s *Store) Retire(reason error) error {
 	owner := ReadOwner(s.Dir)
 	if owner.MemberID != s.id { // the damage prevents Load from checking this
-		return fmt.Errorf("%w: %w; nothing in %s shows that it belongs to member %d, so check %s and --data-dir; %s",
-			ErrRefused, reason, s.Dir, s.id, s.advisor.names.Flag("id"), s.advisor.replaceHint())
+		return Refusef("%w; nothing in %s shows that it belongs to member %d, so check %s and --data-dir; %s",
+			reason, s.Dir, s.id, s.advisor.names.Flag("id"), s.advisor.replaceHint())
 	}
 	if err := writeJSON(s.retiredPath(), Retirement{Owner: owner, Reason: reason.Error()}); err != nil {
 		return fmt.Errorf("%w: %w; could not record the retirement: %w", ErrDisk, reason, err)

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"errors"
-	"fmt"
 	"math"
 	"slices"
 
@@ -30,12 +29,12 @@ func (s *Store) Salvage() (*Loaded, error) {
 		return nil, s.advisor.damaged("%w", incomplete)
 	}
 	if owner := ReadOwner(s.Dir).MemberID; owner != s.id || owner == 0 {
-		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check %s",
-			ErrRefused, s.Dir, s.id, s.advisor.names.Flag("id"))
+		return nil, Refusef("nothing in %s shows that it belongs to member %d; check %s",
+			s.Dir, s.id, s.advisor.names.Flag("id"))
 	}
 	if loaded == nil {
-		return nil, s.advisor.damaged("%w: %s has no usable snapshot; use another member, or restore a backup",
-			ErrRefused, s.Dir)
+		damage := s.advisor.damaged("%s has no usable snapshot; use another member, or restore a backup", s.Dir)
+		return nil, Refuse(damage)
 	}
 	if incomplete != nil {
 		s.log.Warn("the log is damaged: later entries are lost", zap.Uint64("last", loaded.Last()), zap.Error(incomplete))
