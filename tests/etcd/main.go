@@ -36,6 +36,7 @@ import (
 type suite struct {
 	name     string
 	module   string   // the module to copy; by default, the tests are in this one
+	version  string   // of module, if it is newer than the one in go.mod
 	seam     []edit   // changes to the copy
 	packages []string // packages with the tests, in the module
 	args     []string // more arguments for go test
@@ -47,13 +48,23 @@ type suite struct {
 // with that one.
 type edit struct{ file, with, old, new string }
 
-var kubernetes = []edit{{file: "pkg/storage/etcd3/testserver/test_server.go", with: "seams/testserver/testserver.go"}}
+// kubernetesSuite returns the tests of a package of Kubernetes 1.38. They need Go 1.27, so their version is not in go.mod,
+// where all other suites and etcd's programs would need it too.
+func kubernetesSuite(name, pkg string) suite {
+	return suite{
+		name:     name,
+		module:   "k8s.io/apiserver",
+		version:  "v0.38.0",
+		packages: []string{pkg},
+		seam:     []edit{{file: "pkg/storage/etcd3/testserver/test_server.go", with: "seams/testserver/testserver.go"}},
+	}
+}
 
 const integration = "framework/integration/cluster.go"
 
 var suites = []suite{
-	{name: "kubernetes", module: "k8s.io/apiserver", packages: []string{"pkg/storage/etcd3"}, seam: kubernetes},
-	{name: "cacher", module: "k8s.io/apiserver", packages: []string{"pkg/storage/cacher"}, seam: kubernetes},
+	kubernetesSuite("kubernetes", "pkg/storage/etcd3"),
+	kubernetesSuite("cacher", "pkg/storage/cacher"),
 	{
 		name:     "etcdctl",
 		module:   "go.etcd.io/etcd/tests/v3",
@@ -193,7 +204,12 @@ func (s *suite) prepare(work string) ([]string, error) {
 	if s.module == "" {
 		return nil, nil
 	}
-	out, err := command("go", "mod", "download", "-json", s.module).Output()
+	dir := filepath.Join(work, s.name)
+	modfile, err := s.writeModfile(dir)
+	if err != nil {
+		return nil, err
+	}
+	out, err := command("go", "mod", "download", "-modfile="+modfile, "-json", s.module).Output()
 	if err != nil {
 		return nil, fmt.Errorf("could not download %s: %w", s.module, err)
 	}
@@ -201,7 +217,6 @@ func (s *suite) prepare(work string) ([]string, error) {
 	if err := json.Unmarshal(out, &from); err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(work, s.name)
 	if err := os.CopyFS(dir, os.DirFS(from.Dir)); err != nil {
 		return nil, err
 	}
@@ -210,18 +225,29 @@ func (s *suite) prepare(work string) ([]string, error) {
 			return nil, fmt.Errorf("%s: %w", e.file, err)
 		}
 	}
-	modfile := dir + ".mod"
+	err = command("go", "mod", "edit", "-replace", s.module+"="+dir, modfile).Run()
+	return []string{"-mod=mod", "-modfile=" + modfile}, err
+}
+
+// writeModfile copies go.mod and go.sum to base.mod and base.sum, with the suite's version of its module.
+func (s *suite) writeModfile(base string) (modfile string, err error) {
 	for _, ext := range []string{"mod", "sum"} {
 		text, err := os.ReadFile("go." + ext)
 		if err == nil {
-			err = os.WriteFile(dir+"."+ext, text, 0o600)
+			err = os.WriteFile(base+"."+ext, text, 0o600)
 		}
 		if err != nil {
-			return nil, err
+			return "", err
 		}
 	}
-	err = command("go", "mod", "edit", "-replace", s.module+"="+dir, modfile).Run()
-	return []string{"-mod=mod", "-modfile=" + modfile}, err
+	modfile = base + ".mod"
+	if s.version == "" {
+		return modfile, nil
+	}
+	if err := command("go", "get", "-modfile="+modfile, s.module+"@"+s.version).Run(); err != nil {
+		return "", fmt.Errorf("could not get %s %s, which may need a newer Go: %w", s.module, s.version, err)
+	}
+	return modfile, nil
 }
 
 func (e *edit) apply(dir string) error {
