@@ -2,6 +2,7 @@ package frontend
 
 import (
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/replica"
 )
@@ -14,14 +15,14 @@ import (
 
 // SeesHidden reports whether the client may see what was compacted or erased. These are the clients that may compact and
 // erase, which are those that may write all keys.
-func (r *Request) SeesHidden() bool { return r.Token.Rights.Allows(record.Span{}, true) }
+func (r *Request) SeesHidden() bool { return r.Token.Rights.Allows(record.Span{}, kv.Writing) }
 
 // CheckVisible returns an *errs.CompactedError if o.Revision is hidden. It is for implementations of Store.
 func (o ReadOptions) CheckVisible(data *replica.Replica) error {
 	if o.ShowHidden || o.Revision == 0 {
 		return nil
 	}
-	if oldest := data.History().Visible(false).Compacted(); o.Revision < oldest {
+	if oldest := data.History().Visible(o.ShowHidden).Compacted(); o.Revision < oldest {
 		return &errs.CompactedError{Compact: oldest}
 	}
 	return nil

@@ -28,18 +28,23 @@ func Verify(backup io.Reader) (api.Trailer, error) {
 
 // Read is like Verify, but also calls visit for each line. If visit fails, Read stops and returns that error.
 func Read(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
-	return readBackup(backup, false, visit)
+	return newBackupReader(backup).readAll(visit)
 }
 
 // ReadKeys is a faster Read for callers that ignore the values of entries, which may be empty. It makes the same checks.
 func ReadKeys(backup io.Reader, visit func(Line) error) (api.Trailer, error) {
-	return readBackup(backup, true, visit)
+	r := newBackupReader(backup)
+	r.json.SkipValues = true
+	return r.readAll(visit)
 }
 
-func readBackup(backup io.Reader, skipValues bool, visit func(Line) error) (api.Trailer, error) {
+func newBackupReader(backup io.Reader) *Reader {
 	r := NewReader(backup, Options{Limits: StoredLimits, Backup: true})
-	r.json.SkipValues = skipValues
 	r.lines.keep = true // no other request is waiting for this memory
+	return r
+}
+
+func (r *Reader) readAll(visit func(Line) error) (api.Trailer, error) {
 	err := r.Each(visit)
 	if errors.Is(err, ErrNotExport) {
 		return api.Trailer{}, fmt.Errorf("%w; %s", err, ErrNotExport.Hint)

@@ -161,15 +161,15 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 
 	for i := 0; i < len(f.initial) && w.err == nil; i++ {
 		e := f.initial[i].record.Entry()
-		w.addChange(&e, false)
+		w.addChange(&history.Event{Entry: e})
 	}
 	newValues := func(history.Event, int) (next, prev bool) { return true, false }
 	s.History().ScanByOperation(start+1, []record.Span{{}}, newValues, func(e history.Event) bool {
-		w.addChange(&e.Entry, e.Deleted)
+		w.addChange(&e)
 		return w.err == nil
 	})
 	if w.revision < s.Revision() { // etcd continues after the last record, so there must be one for the last revision
-		w.addChange(&record.Entry{ModRevision: s.Revision()}, true)
+		w.addChange(&history.Event{Entry: record.Entry{ModRevision: s.Revision()}, Deleted: true})
 	}
 	w.endBucket(keyBucket)
 
@@ -190,14 +190,15 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 }
 
 // addChange adds a change of a key. Revisions must not decrease.
-func (w *writer) addChange(e *record.Entry, deleted bool) {
+func (w *writer) addChange(change *history.Event) {
+	e := &change.Entry
 	w.change++
 	if e.ModRevision != w.revision {
 		w.revision = e.ModRevision
 		w.change = 0
 	}
 	w.key = appendRevisionKey(w.key[:0], w.revision, w.change)
-	if deleted {
+	if change.Deleted {
 		w.key = append(w.key, deletionMark)
 	}
 	setKeyValue(&w.entry, e)

@@ -78,7 +78,7 @@ func (s *State) plannedTxn(c *Command, index uint64) Result {
 }
 
 func (s *State) mayRunPlannedTxn(sender Token, c *Command) bool {
-	return sender.Rights.Allows(c.Assumption.Span, false) && s.mayRunTxn(sender, c)
+	return sender.Rights.Allows(c.Assumption.Span, Reading) && s.mayRunTxn(sender, c)
 }
 
 func validatePlannedTxn(c Command) error {

@@ -20,18 +20,19 @@ func (t records) Lookup(key string) record.Record {
 	return r
 }
 
-// walk calls f for each record in the span until f returns false. The order is ascending, or
-// descending if reverse is set.
-func (t records) walk(span record.Span, reverse bool, f func(record.Record) bool) {
+// walk calls f for each record in the span, in ascending order, until f returns false.
+func (t records) walk(span record.Span, f func(record.Record) bool) {
+	t.Ascend(record.Pivot(span.Start), func(r record.Record) bool { return span.Contains(r.Key()) && f(r) })
+}
+
+// walkBackward is walk in descending order.
+func (t records) walkBackward(span record.Span, f func(record.Record) bool) {
 	within := func(r record.Record) bool { return span.Contains(r.Key()) && f(r) }
-	switch {
-	case !reverse:
-		t.Ascend(record.Pivot(span.Start), within)
-	case span.End == "":
+	if span.End == "" {
 		t.Reverse(within)
-	default:
-		t.Descend(record.Pivot(span.End), func(r record.Record) bool { return r.Key() == span.End || within(r) })
+		return
 	}
+	t.Descend(record.Pivot(span.End), func(r record.Record) bool { return r.Key() == span.End || within(r) })
 }
 
 // count returns the number of keys in the span.

@@ -41,9 +41,17 @@ func (g *Grant) Span() record.Span {
 	return record.Span{Start: g.Prefix, End: g.End}
 }
 
+// Access is what a client does with keys.
+type Access uint8
+
+const (
+	Reading Access = iota
+	Writing
+)
+
 // permits reports whether the grant permits reading, or writing, its keys.
-func (g *Grant) permits(write bool) bool {
-	if write {
+func (g *Grant) permits(access Access) bool {
+	if access == Writing {
 		return g.Write
 	}
 	return !g.WriteOnly
@@ -53,9 +61,9 @@ func (g *Grant) permits(write bool) bool {
 var AllRights = Rights{Grants: []Grant{{Write: true}}, Cluster: true, Tokens: true}
 
 // Allows reports whether the grants together permit reading, or writing, all keys in the span.
-func (r *Rights) Allows(span record.Span, write bool) bool {
+func (r *Rights) Allows(span record.Span, access Access) bool {
 	for from := span.Start; ; {
-		end, ok := r.grantEnd(from, write)
+		end, ok := r.grantEnd(from, access)
 		if !ok {
 			return false
 		}
@@ -69,7 +77,7 @@ func (r *Rights) Allows(span record.Span, write bool) bool {
 
 // AllowsReading reports whether the grants permit reading all keys in the spans.
 func (r *Rights) AllowsReading(spans []record.Span) bool {
-	return !slices.ContainsFunc(spans, func(s record.Span) bool { return !r.Allows(s, false) })
+	return !slices.ContainsFunc(spans, func(s record.Span) bool { return !r.Allows(s, Reading) })
 }
 
 // CanWrite reports whether the grants permit writing any keys at all.
@@ -79,12 +87,12 @@ func (r *Rights) CanWrite() bool {
 }
 
 // Readable returns the keys that the grants permit reading, as ascending and disjoint spans.
-func (r *Rights) Readable() []record.Span { return r.spans(false) }
+func (r *Rights) Readable() []record.Span { return r.spans(Reading) }
 
 // spans returns the keys that the grants permit reading, or writing, as ascending and disjoint spans.
-func (r *Rights) spans(write bool) (spans []record.Span) {
+func (r *Rights) spans(access Access) (spans []record.Span) {
 	for _, g := range r.AllGrants() {
-		if g.permits(write) {
+		if g.permits(access) {
 			spans = append(spans, g.Span())
 		}
 	}
@@ -92,10 +100,10 @@ func (r *Rights) spans(write bool) (spans []record.Span) {
 }
 
 // grantEnd returns the Span.End of a grant that permits reading, or writing, the key, and whether there is one.
-func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
+func (r *Rights) grantEnd(key string, access Access) (end string, ok bool) {
 	for i := range r.Grants {
 		g := &r.Grants[i]
-		if !g.permits(write) {
+		if !g.permits(access) {
 			continue
 		}
 		if g.End == "" && !strings.HasPrefix(key, g.Prefix) {
@@ -106,7 +114,7 @@ func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
 		}
 	}
 	for _, role := range r.roles {
-		if end, ok := role.grantEnd(key, write); ok {
+		if end, ok := role.grantEnd(key, access); ok {
 			return end, true
 		}
 	}
@@ -122,10 +130,10 @@ func (r *Rights) Includes(other *Rights) bool {
 		return false
 	}
 	for _, g := range other.AllGrants() {
-		if g.Write && !r.Allows(g.Span(), true) {
+		if g.Write && !r.Allows(g.Span(), Writing) {
 			return false
 		}
-		if !g.WriteOnly && !r.Allows(g.Span(), false) {
+		if !g.WriteOnly && !r.Allows(g.Span(), Reading) {
 			return false
 		}
 	}
@@ -159,22 +167,22 @@ func (s *State) MayPropose(c *Command) bool {
 
 func (s *State) mayWriteKey(sender Token, c *Command) bool {
 	key := record.SingleKey(c.Key)
-	if !sender.Rights.Allows(key, true) {
+	if !sender.Rights.Allows(key, Writing) {
 		return false
 	}
 	revealsEntry := c.If.Kind != CheckNothing // the result of a precondition contains the current entry
-	if revealsEntry && !sender.Rights.Allows(key, false) {
+	if revealsEntry && !sender.Rights.Allows(key, Reading) {
 		return false
 	}
 	return s.mayUseLease(&sender.Rights, c.By, c.Lease)
 }
 
 func (s *State) mayWriteSpan(sender Token, c *Command) bool {
-	return sender.Rights.Allows(c.Span, true)
+	return sender.Rights.Allows(c.Span, Writing)
 }
 
 func (s *State) mayWriteAllKeys(sender Token, _ *Command) bool {
-	return sender.Rights.Allows(record.Span{}, true)
+	return sender.Rights.Allows(record.Span{}, Writing)
 }
 
 func (s *State) mayRunTxn(sender Token, c *Command) bool {
@@ -276,7 +284,7 @@ func (s *State) sender(c *Command) (Token, bool) {
 // would reveal values that the comparisons have read.
 func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
 	for i := range t.If {
-		if !r.Allows(t.If[i].span(), false) {
+		if !r.Allows(t.If[i].span(), Reading) {
 			return false
 		}
 	}
@@ -293,13 +301,13 @@ func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
 func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
 	switch o.Op {
 	case OpPut:
-		return r.Allows(record.SingleKey(o.Key), true) && s.mayUseLease(r, by, o.Lease)
+		return r.Allows(record.SingleKey(o.Key), Writing) && s.mayUseLease(r, by, o.Lease)
 	case OpDeleteRange:
-		return r.Allows(o.Span, true)
+		return r.Allows(o.Span, Writing)
 	case OpTxn:
 		return s.allowedTxn(r, by, o.Txn)
 	default: // OpGet, because the command is valid
-		return r.Allows(o.Span, false)
+		return r.Allows(o.Span, Reading)
 	}
 }
 
@@ -320,7 +328,7 @@ func (c *Command) UsesLease() bool {
 // available to any client that may write its keys. Zero means no lease.
 func (s *State) mayUseLease(r *Rights, by string, lease int64) bool {
 	l, ok := s.leases.byID.Get(lease)
-	if !ok || l.by == by || r.Allows(record.Span{}, true) {
+	if !ok || l.by == by || r.Allows(record.Span{}, Writing) {
 		return true
 	}
 	return l.by == Anonymous && s.mayEndLease(r, lease)
@@ -335,7 +343,7 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 		if len(keys) == 0 {
 			return true
 		}
-		end, ok := r.grantEnd(keys[0], true)
+		end, ok := r.grantEnd(keys[0], Writing)
 		if !ok {
 			return false
 		}

@@ -18,13 +18,13 @@ type roleGrants struct {
 
 func newRoleGrants(grants []Grant) *roleGrants {
 	r := Rights{Grants: grants}
-	return &roleGrants{grants: grants, readable: r.spans(false), writable: r.spans(true), hasWrite: r.CanWrite()}
+	return &roleGrants{grants: grants, readable: r.spans(Reading), writable: r.spans(Writing), hasWrite: r.CanWrite()}
 }
 
 // grantEnd is like Rights.grantEnd.
-func (r *roleGrants) grantEnd(key string, write bool) (end string, ok bool) {
+func (r *roleGrants) grantEnd(key string, access Access) (end string, ok bool) {
 	spans := r.readable
-	if write {
+	if access == Writing {
 		spans = r.writable
 	}
 	i := sort.Search(len(spans), func(i int) bool { return spans[i].Start > key }) - 1

@@ -25,9 +25,9 @@ func TestRolesMatchTheirGrants(t *testing.T) {
 		}
 		plain := Rights{Grants: user.AllGrants()}
 		span := record.Span{Start: key.Draw(t, "start"), End: key.Draw(t, "end")}
-		for _, write := range []bool{false, true} {
-			if got, want := user.Allows(span, write), plain.Allows(span, write); got != want {
-				t.Errorf("Allows(%q, %t) is %t, want %t", span, write, got, want)
+		for _, access := range []Access{Reading, Writing} {
+			if got, want := user.Allows(span, access), plain.Allows(span, access); got != want {
+				t.Errorf("Allows(%q, %v) is %t, want %t", span, access, got, want)
 			}
 		}
 		if user.CanWrite() != plain.CanWrite() || !slices.Equal(user.Readable(), plain.Readable()) {

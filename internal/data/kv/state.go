@@ -283,7 +283,7 @@ const deleteBatch = 4096
 func (s *State) deleteSpan(span record.Span) (deleted int64) {
 	for {
 		var batch []record.Record // collected first, because the tree must not change during a walk
-		s.items.walk(span, false, func(r record.Record) bool {
+		s.items.walk(span, func(r record.Record) bool {
 			batch = append(batch, r)
 			return len(batch) < deleteBatch
 		})
@@ -390,7 +390,7 @@ func (s *State) entry(r record.Record) record.Entry {
 
 // Records returns the records of all keys, in ascending order of keys.
 func (s *State) Records() iter.Seq[record.Record] {
-	return func(yield func(record.Record) bool) { s.items.walk(record.Span{}, false, yield) }
+	return func(yield func(record.Record) bool) { s.items.walk(record.Span{}, yield) }
 }
 
 // Len returns the number of keys.
@@ -432,7 +432,7 @@ func (s *State) Count(span record.Span) int { return s.items.count(span) }
 // Ascend calls f for each entry whose key is at least from, in ascending order, until f returns
 // false. The state must not change during the call.
 func (s *State) Ascend(from string, f func(record.Entry) bool) {
-	s.items.walk(record.Span{Start: from}, false, func(r record.Record) bool { return f(s.entry(r)) })
+	s.items.walk(record.Span{Start: from}, func(r record.Record) bool { return f(s.entry(r)) })
 }
 
 // Clone returns an independent copy of s in constant time. Both share memory until one of them is

@@ -44,9 +44,10 @@ func TestAllowsMatchesEachKey(t *testing.T) {
 		for _, from := range starts {
 			for _, to := range ends {
 				span := (&Grant{Prefix: from, End: to}).Span()
-				for _, write := range []bool{false, true} {
+				for _, access := range []Access{Reading, Writing} {
+					write := access == Writing
 					want := !slices.ContainsFunc(keys, func(key string) bool { return span.Contains(key) && !r.allowsKey(key, write) })
-					if got := r.Allows(span, write); !span.Empty() && got != want {
+					if got := r.Allows(span, access); !span.Empty() && got != want {
 						t.Errorf("Allows(%q, %v) = %v", span, write, got)
 					}
 				}

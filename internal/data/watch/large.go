@@ -109,7 +109,7 @@ func (h *Hub) publishLarge(c history.Changes) {
 		}
 
 		if !fits {
-			w.end(false, revision-1)
+			w.end(eventsMissing, revision-1)
 			dropped = append(dropped, w)
 		} else if !w.enqueue(&Message{Revision: revision, large: parts}) {
 			dropped = append(dropped, w)

@@ -28,17 +28,18 @@ func (d *denial) Unwrap() error { return d.error }
 // keyAccess is the right to read or to write the keys of a span. The zero keyAccess stands for no keys.
 type keyAccess struct {
 	verb string // "read" or "write"
+	kind kv.Access
 	span record.Span
 }
 
-func toRead(span record.Span) keyAccess  { return keyAccess{"read", span} }
-func toWrite(span record.Span) keyAccess { return keyAccess{"write", span} }
+func toRead(span record.Span) keyAccess  { return keyAccess{"read", kv.Reading, span} }
+func toWrite(span record.Span) keyAccess { return keyAccess{"write", kv.Writing, span} }
 
 // firstMissing returns the first of the needed rights that the client lacks, if there is one.
 func (c *Caller) firstMissing(needed []keyAccess) keyAccess {
 	rights := c.CurrentRights()
 	for _, need := range needed {
-		if !rights.Allows(need.span, need.verb == "write") {
+		if !rights.Allows(need.span, need.kind) {
 			return need
 		}
 	}

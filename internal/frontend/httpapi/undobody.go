@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"pontoon/internal/data/backupfile"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/data/record"
 	"pontoon/internal/data/undo"
 )
@@ -20,7 +21,7 @@ func (u *undoCall) bodyLimits() backupfile.Limits {
 	limits := backupfile.StoredLimits
 	member := u.Request.Limits
 	switch {
-	case u.Request.Token.Rights.Allows(record.Span{}, true):
+	case u.Request.Token.Rights.Allows(record.Span{}, kv.Writing):
 	case member.ServesEtcd:
 		limits.ValueBytes = max(member.MaxValueBytes, int64(member.MaxEtcdRequest()))
 	default:

@@ -98,7 +98,7 @@ func (s *tokenSet) givesEveryoneControl(t *kv.SavedToken) bool {
 	}
 	who := s.client.Access
 	isSecured := who.AlwaysAuthenticates() || who.Tokens.NeedsToken()
-	hasWideRights := t.Rights.Allows(record.Span{}, true) || t.Rights.Cluster || t.Rights.Tokens
+	hasWideRights := t.Rights.Allows(record.Span{}, kv.Writing) || t.Rights.Cluster || t.Rights.Tokens
 	hasRole := len(t.Roles) > 0 // Rights does not include the grants of roles
 	return isSecured && (hasWideRights || hasRole)
 }

@@ -48,7 +48,7 @@ func TestLostRequestIsRetried(t *testing.T) {
 		q := NewReadQueue()
 		b := q.Join()
 		first := q.Next(1, 7)
-		if q.Retry(minTimeoutTicks, false) != 0 || q.Retry(minTimeoutTicks+1, false) != 1 {
+		if q.RetryOverdue(minTimeoutTicks) != 0 || q.RetryOverdue(minTimeoutTicks+1) != 1 {
 			t.Error("the request timed out too early or too late")
 		}
 		later := q.Join()
@@ -74,7 +74,7 @@ func TestLateResponseCounts(t *testing.T) {
 	q := NewReadQueue()
 	b := q.Join()
 	ctx := q.Next(1, 7)
-	q.Retry(100, false)
+	q.RetryOverdue(100)
 	if got := q.Answer(make([]byte, len(ctx))); got != nil {
 		t.Errorf("a response to another request returns %+v, want nil", got)
 	}
@@ -96,7 +96,7 @@ func TestTimeoutGrows(t *testing.T) {
 	asked := map[uint64][]byte{} // by tick
 	retries := 0
 	for tick := uint64(1); tick < 100; tick++ {
-		retries += q.Retry(tick, false)
+		retries += q.RetryOverdue(tick)
 		if tick%10 == 1 {
 			q.Join()
 		}

@@ -81,7 +81,7 @@ func (r *reader) finish(states []raft.ReadState) {
 }
 
 // retryOverdue repeats the requests that have timed out. Raft may have dropped them.
-func (r *reader) retryOverdue() { r.Metrics.ReadRetries.Add(float64(r.Reads.Retry(r.ticks, false))) }
+func (r *reader) retryOverdue() { r.Metrics.ReadRetries.Add(float64(r.Reads.RetryOverdue(r.ticks))) }
 
 // retryAll repeats all requests after a change of leader.
-func (r *reader) retryAll() { r.Metrics.ReadRetries.Add(float64(r.Reads.Retry(r.ticks, true))) }
+func (r *reader) retryAll() { r.Metrics.ReadRetries.Add(float64(r.Reads.RetryAll(r.ticks))) }
