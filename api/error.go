@@ -11,6 +11,20 @@ const ProblemType = "application/problem+json"
 // OnlyTLS is the start of the plain text with which a port that requires HTTPS rejects an HTTP request.
 const OnlyTLS = "This port takes https only."
 
+// A request with the header "Kv-Hints: commands" gets hints that name Pontoon's commands and flags, instead of requests
+// and query options. A member ignores other values, and an older member ignores the header.
+const (
+	HintsHeader      = "Kv-Hints"
+	HintsForCommands = "commands"
+)
+
+// The errors of etcd's API have only a message, so a client that logs in recognizes these two by their texts. The texts
+// must not change.
+const (
+	AwaitingRestoreText = "the cluster is waiting for a restore"
+	TooManyLoginsText   = "too many requests to log in"
+)
+
 // Error is the body of every error response: problem details (RFC 9457) with additional fields.
 // Programs should look at Code, and at Outcome before a retry.
 type Error struct {
@@ -58,7 +72,15 @@ type Reason string
 const (
 	ReasonPeerTLS       Reason = "peer_tls"        // with CodeMemberSilent: the member is running, but TLS has failed
 	ReasonTooManyWrites Reason = "too_many_writes" // with CodeTooLarge: an apply needs more than one transaction
-	ReasonOnlyTLS       Reason = "only_tls"        // set by package client if the response was OnlyTLS
+)
+
+// Package client sets these reasons if no member has responded with an Error.
+const (
+	ReasonOnlyTLS             Reason = "only_tls"             // the response was OnlyTLS
+	ReasonNotConnected        Reason = "not_connected"        // no connection could be opened
+	ReasonUntrusted           Reason = "untrusted"            // the client does not trust the member's certificate
+	ReasonCertificateRejected Reason = "certificate_rejected" // the member requires another client certificate
+	ReasonNotMember           Reason = "not_member"           // a proxy or another program has responded
 )
 
 // Outcome states what happened to a request that failed.

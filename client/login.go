@@ -44,9 +44,9 @@ func (c *Client) Login(ctx context.Context, user, password string) (token string
 	case strings.Contains(e.Detail, "authentication failed"):
 		e.Detail = "wrong user name or password"
 		e.Hint = "check both; etcdctl user passwd sets a new password"
-	case strings.Contains(e.Detail, "too many requests to log in"):
+	case strings.Contains(e.Detail, api.TooManyLoginsText):
 		e.Hint = "check the member's log for a client that keeps sending a wrong password"
-	case strings.Contains(e.Detail, "waiting for a restore"):
+	case strings.Contains(e.Detail, api.AwaitingRestoreText):
 		e.Code = api.CodeAwaitingRestore
 		e.Detail = "the cluster is waiting for a restore, and has no users yet"
 		e.Hint = "retry later; an operator opens the cluster with pontoon restore"

@@ -191,7 +191,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		if e != nil && r.uncertain && !r.isDefinitive(e.Code) {
 			e.Outcome = api.OutcomeUnknown
 		}
-		if e != nil && (e.Status != 0 || e.Hint == untrustedHint || e.Hint == foreignHint) {
+		if e != nil && (e.Status != 0 || e.Reason == api.ReasonUntrusted || e.Reason == api.ReasonNotMember) {
 			lastReply = e
 		}
 		if stopErr != nil && lastReply != nil && lastReply != e {
@@ -251,7 +251,7 @@ func (r *request) shouldRetry(e *Error, others bool) bool {
 		return false // the request could take effect twice
 	case e.Status != 0 && r.stream != nil:
 		return false // a part of the stream may have been read
-	case e.Status == http.StatusInternalServerError, e.Title == certificateRejected:
+	case e.Status == http.StatusInternalServerError, e.Reason == api.ReasonCertificateRejected:
 		return others
 	}
 	return IsTemporary(e)
@@ -376,8 +376,6 @@ func (c *Client) findAvailableMember(ctx context.Context) error {
 	return nil // any other error, such as a missing right, does not apply to the next request
 }
 
-const untrustedHint = "check that the secret file, or the CA certificate, is the same as that of the members"
-
 // noResponseError describes a failed connection. If ctx has ended, its cause is the reason.
 func noResponseError(ctx context.Context, endpoint string, broken connectionError) *Error {
 	err := broken.error
@@ -385,12 +383,15 @@ func noResponseError(ctx context.Context, endpoint string, broken connectionErro
 	if cause := context.Cause(ctx); cause != nil && !isForeign {
 		err = cause
 	}
+	var reason api.Reason
 	if op, is := errors.AsType[*net.OpError](err); is && op.Op == "dial" { // its text would repeat the address
+		reason = api.ReasonNotConnected
 		err = fmt.Errorf("dial: %w", op.Err)
 	}
 
 	e := &Error{
 		Title:   "No response",
+		Reason:  reason,
 		Detail:  endpoint + ": " + err.Error(),
 		Outcome: api.OutcomeNotApplied,
 		Hint:    "check that the members are running, and that the endpoints are their client ports",
@@ -399,8 +400,10 @@ func noResponseError(ctx context.Context, endpoint string, broken connectionErro
 		e.Hint = "the member does not use TLS: remove the TLS options, such as the secret file, " +
 			"or check the member's configuration"
 	} else if isTrustError(broken) {
-		e.Hint = untrustedHint
+		e.Reason = api.ReasonUntrusted
+		e.Hint = "check that the secret file, or the CA certificate, is the same as that of the members"
 	} else if isForeign {
+		e.Reason = api.ReasonNotMember
 		e.Hint = foreignHint
 	}
 	return e
@@ -433,6 +436,9 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 		return err
 	}
 	req.Header.Set("Accept", "application/json")
+	if c.options.CommandHints {
+		req.Header.Set(api.HintsHeader, api.HintsForCommands)
+	}
 	if creds.token != "" {
 		req.Header.Set("Authorization", "Bearer "+creds.token)
 	}
@@ -480,8 +486,6 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, r *request, 
 	return r.readResponse(resp.Header, content)
 }
 
-const certificateRejected = "Client certificate missing or rejected"
-
 // transportError returns the error for a request without a response. If the member has refused the TLS
 // handshake because of the client's certificate, the error is that of a request without valid
 // credentials: the request was not executed, and waiting does not help.
@@ -491,7 +495,8 @@ func transportError(endpoint string, err error) error {
 		return connectionError{err}
 	}
 	return &Error{
-		Title:   certificateRejected,
+		Title:   "Client certificate missing or rejected",
+		Reason:  api.ReasonCertificateRejected,
 		Detail:  endpoint + ": " + alert.Error(),
 		Status:  http.StatusUnauthorized,
 		Code:    api.CodeUnauthenticated,

@@ -40,16 +40,19 @@ func TestOnlyListener(t *testing.T) {
 	}
 }
 
-// Explain recognizes the standard library's error messages.
 func TestConnectionErrorsGetHints(t *testing.T) {
 	untrusted := httptest.NewTLSServer(nil)
 	defer untrusted.Close()
 	for url, want := range map[string]string{"http://127.0.0.1:0": "--endpoints", untrusted.URL: access} {
-		_, err := http.Get(url)
+		c, err := client.New(client.Options{Endpoints: []string{url}, Timeout: time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = c.Status(t.Context(), 0)
 		if err == nil {
 			t.Fatalf("the request to %s succeeded", url)
 		}
-		if got := Explain(&client.Error{Detail: err.Error()}, nil); !strings.Contains(got.Error(), want) {
+		if got := Explain(err, nil); !strings.Contains(got.Error(), want) {
 			t.Errorf("%q lacks the hint %q", got, want)
 		}
 	}

@@ -2,42 +2,15 @@ package core
 
 import (
 	"errors"
-	"regexp"
 	"strings"
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/base/shell"
+	"pontoon/internal/base/errs"
 )
 
-const access = "use the --secret-file of this cluster, or its --ca and a --token, a --user, or --cert and --key"
-
-// Members return hints for users of the HTTP API. cliHints replaces requests and options with commands and flags, and
-// httpClause finds clauses that only apply to HTTP.
-var (
-	cliHints = strings.NewReplacer(
-		"GET /v1/status of the leader", "pontoon status",
-		"GET /v1/status", "pontoon status",
-		"GET /v1/members", "pontoon members",
-		"GET /v1/kv", "pontoon ls",
-		"GET /v1/tokens", "pontoon token list",
-		"POST /v1/tokens/NAME", "pontoon token update NAME",
-		"POST /v1/tokens", "pontoon token create",
-		"?force=true", "--force",
-		"allow_anonymous=true", "--allow-anonymous",
-		"tokens=true", "--tokens",
-		"?timeout=", "--timeout",
-		"with revision=", "with --revision ",
-		`"grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`, "--write "+shell.Quote("")+" --cluster --tokens",
-		"send the whole backup again", "run the same command again",
-	)
-	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|PUT|=|")[^;]*`)
-)
-
-// cliHint adapts a member's hint for the command line.
-func cliHint(hint string) string {
-	return strings.TrimPrefix(httpClause.ReplaceAllString(cliHints.Replace(hint), ""), "; ")
-}
+// access says which flags give access to a cluster.
+var access = errs.FindFor(errs.Unauthenticated, errs.Commands).Hint
 
 // Explain adds the exit code and a hint to an error. stopped is the signal that ended the command, or nil.
 func Explain(err, stopped error) error {
@@ -67,18 +40,15 @@ func Explain(err, stopped error) error {
 // textAndHint describes an error response for the command line. The hint may be empty.
 func textAndHint(e *client.Error) (text, hint string) {
 	text = strings.TrimSpace(e.Error())
-	hint = cliHint(e.Hint)
+	hint = e.Hint // for users of the commands; see client.Options.CommandHints
 	switch {
-	case e.Code == api.CodeKeyNotFound:
-		hint = strings.TrimPrefix(hint+"; pontoon ls lists the existing keys", "; ")
 	case e.Code == api.CodePreconditionFailed && e.CurrentRevision != 0:
 		hint = "pontoon get --json shows the current version of the key"
-	case e.Status == 0 && strings.Contains(e.Detail, "dial"):
+	case e.Reason == api.ReasonNotConnected:
 		hint = "check that the members are running, and that --endpoints has their client ports"
-	case e.Code == api.CodeUnauthenticated && strings.Contains(e.Detail, "remote error: tls"):
+	case e.Reason == api.ReasonCertificateRejected:
 		hint = certificateHint
-	case e.Code == api.CodeUnauthenticated && !strings.Contains(hint, "--"), // the member has not named the flags to use
-		strings.Contains(e.Detail, "unknown authority"):
+	case strings.Contains(e.Detail, "unknown authority"): // the text of package x509
 		hint = access
 	case e.Reason == api.ReasonOnlyTLS:
 		text = "the members require TLS"

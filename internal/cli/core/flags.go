@@ -37,7 +37,7 @@ func certificateFromEnvironment(o *client.Options) {
 
 // AddConnectionFlags adds the flags for the connection to c, and returns the options that they set.
 func AddConnectionFlags(c *cobra.Command) *client.Options {
-	o := &client.Options{}
+	o := &client.Options{CommandHints: true}
 	f := c.Flags()
 	f.SortFlags = false
 	f.StringSliceVar(&o.Endpoints, "endpoints", nil,

@@ -74,7 +74,7 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	}
 	defer listener.Close()
 	s.ports = first
-	s.client, err = client.New(client.Options{Endpoints: s.ports.clients()})
+	s.client, err = client.New(client.Options{Endpoints: s.ports.clients(), CommandHints: true})
 	if err != nil {
 		return err
 	}

@@ -270,7 +270,7 @@ func TestUndoNamesOlderBackup(t *testing.T) {
 	server := httptest.NewServer(fakemember.Handler(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusGone)
 		fmt.Fprint(w, `{"status":410,"code":"revision_compacted","outcome":"not_applied",
-			"hint":"to use an older backup, select the moment with revision=3; that backup is /srv/v1/3"}`)
+			"hint":"to use an older backup, select the moment with --revision 3; that backup is /srv/v1/3"}`)
 	}))
 	defer server.Close()
 	userAt(t, server.URL).Run("undo --prefix app/ --revision 5 --yes", "select the moment with --revision 3")

@@ -46,9 +46,10 @@ func (c deleteCall) deleteRange() error {
 	switch {
 	case everything && !c.opt.isOn(optAll):
 		return &errs.Error{
-			Err:    errs.BadRequest,
-			Detail: "refusing to delete all keys: prefix, start or end is missing",
-			Hint:   "set one of them, or use all=true to delete all keys",
+			Err:         errs.BadRequest,
+			Detail:      "refusing to delete all keys: prefix, start or end is missing",
+			Hint:        "set one of them, or use all=true to delete all keys",
+			CommandHint: "select the keys with a --prefix that is not empty",
 		}
 	case !everything && c.opt.isOn(optAll):
 		return badRequest("query option all cannot be combined with prefix, start or end")

@@ -111,7 +111,9 @@ func (c *Call) checkEtcdPortCall() error {
 	failure := &errs.Error{
 		Err:    errs.MethodNotAllowed,
 		Detail: "like etcd, this port reveals no keys to " + c.r.Method + " requests",
-		Hint:   "upgrade Pontoon's commands or Go client; with another client, use POST and the query option " + api.ReadOption,
+		Hint: "upgrade Pontoon's commands or Go client; " +
+			"with another client, use POST and the query option " + api.ReadOption,
+		CommandHint: "upgrade Pontoon's commands",
 	}
 	return &httpError{err: failure, allow: http.MethodPost}
 }

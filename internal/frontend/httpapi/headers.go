@@ -155,9 +155,10 @@ func (o *options) parsePreference(takes optionSet, item string) error {
 func parseETags(header string, values []string, write bool) (kv.Precondition, error) {
 	bad := func(what string) (kv.Precondition, error) {
 		return kv.Precondition{}, &errs.Error{
-			Err:    errs.BadRequest,
-			Detail: "header " + header + ": " + what,
-			Hint:   `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`,
+			Err:         errs.BadRequest,
+			Detail:      "header " + header + ": " + what,
+			Hint:        `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`,
+			CommandHint: "use a revision that pontoon get --json shows",
 		}
 	}
 

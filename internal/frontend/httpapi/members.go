@@ -37,9 +37,10 @@ func (c memberCall) id() (uint64, error) {
 	id, ok := parseMemberID(c.req.Target)
 	if !ok {
 		return 0, &errs.Error{
-			Err:    errs.BadRequest,
-			Detail: "invalid member ID " + errs.Quote(c.req.Target),
-			Hint:   "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs",
+			Err:         errs.BadRequest,
+			Detail:      "invalid member ID " + errs.Quote(c.req.Target),
+			Hint:        "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs",
+			CommandHint: "a member ID is a decimal number without leading zeros; pontoon members lists the IDs",
 		}
 	}
 	return id, nil

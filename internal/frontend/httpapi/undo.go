@@ -244,7 +244,9 @@ func (u *undoCall) stopped(err error) error {
 	case applied == 0:
 		return err
 	default:
-		failure.Hint = problem.Hint + "; then bring back the rest with a new plan"
+		failure = errs.WithHints(err, func(a errs.Audience) string {
+			return errs.FindFor(err, a).Hint + "; then bring back the rest with a new plan"
+		})
 	}
 
 	failure.Detail = problem.Detail + "; " + progress

@@ -376,3 +376,12 @@ func TestUndoStopsAtUnauthenticatedBackup(t *testing.T) {
 		}
 	}
 }
+
+func TestHintForOlderBackupNamesFlag(t *testing.T) {
+	h, _, backups := newOldMistake(t)
+	backups.all[1].err = frontend.ErrNotAuthenticated
+	a := ask(t, h, "GET", "/v1/undo?prefix=a/&revision=5", "", strings.TrimSpace(asRoot), "Kv-Hints: commands")
+	if want := "select the moment with --revision 3;"; !strings.Contains(a.Body, want) {
+		t.Errorf("got %d %s, want %q", a.Status, a.Body, want)
+	}
+}

@@ -40,7 +40,7 @@ type Import struct {
 	OnToken     func(*backupfile.Line) error
 
 	// HowToContinue returns the hint for an import that err has stopped at a line, or "" to keep the hint of err.
-	HowToContinue func(line int64, err error) string
+	HowToContinue func(line int64, err error, a errs.Audience) string
 
 	chunk     chunk
 	ahead     backupfile.Line // did not fit into the previous chunk; valid if hasAhead is set

@@ -54,7 +54,8 @@ func (im *Import) readFailed() error {
 
 // stoppedAt returns the error if the lines before the given one were applied and that one was not.
 func (im *Import) stoppedAt(line int64, err error) error {
-	stopped := &Error{Err: &errs.Error{Err: err, Hint: im.hint(line, err)}, Line: line, Applied: new(im.done)}
+	advised := errs.WithHints(err, func(a errs.Audience) string { return im.hint(line, err, a) })
+	stopped := &Error{Err: advised, Line: line, Applied: new(im.done)}
 	if im.HasChangedStore() && errs.Find(err).Outcome != api.OutcomeUnknown {
 		stopped.Outcome = api.OutcomeApplied
 	}
@@ -62,25 +63,25 @@ func (im *Import) stoppedAt(line int64, err error) error {
 }
 
 // hint returns the advice for an import that has stopped. After some errors, it would be useless to continue.
-func (im *Import) hint(line int64, err error) string {
+func (im *Import) hint(line int64, err error, a errs.Audience) string {
 	if im.Lines.Totals().Tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
 		return "restore the backup without its tokens, or on a member with more memory"
 	}
 	if errors.Is(err, errs.Unprotected) || errors.Is(err, errs.RestoreSuperseded) {
-		return errs.Find(err).Hint
+		return errs.FindFor(err, a).Hint
 	}
 	for _, wrongFile := range []*errs.Error{backupfile.ErrJoinedLines, backupfile.ErrLineEnds, backupfile.ErrNotExport} {
 		if errors.Is(err, wrongFile) {
-			return wrongFile.Hint
+			return wrongFile.HintFor(a)
 		}
 	}
-	return im.HowToContinue(line, err)
+	return im.HowToContinue(line, err, a)
 }
 
 // continueFromLine is Import.HowToContinue for a plain import.
-func continueFromLine(line int64, err error) string {
+func continueFromLine(line int64, err error, a errs.Audience) string {
 	if errors.Is(err, errs.Incomplete) {
 		return ""
 	}
-	return fmt.Sprintf("continue from line %d: %s", line, errs.Find(err).Hint)
+	return fmt.Sprintf("continue from line %d: %s", line, errs.FindFor(err, a).Hint)
 }

@@ -79,22 +79,34 @@ func (c *closedCluster) checkMayOpen(command *kv.Command) error {
 	opened, preview := kv.PreviewFinish(command)
 	isExposed := c.keys.IsProtected() && !backupfile.ProtectsKeys(opened, c.request.Access.AlwaysAuthenticates())
 
-	const withoutTokens = "fix this and restore again; to open the cluster without the tokens, set the option tokens to false"
 	switch {
 	case c.tokens.needsClientPort():
-		return staysClosed("the tokens cannot be restored: "+needClientPort, withoutTokens)
+		return tokensRefused(needClientPort)
 	case preview.Refused == kv.RefusedLastToken:
-		return staysClosed("the tokens cannot be restored: "+needSecret, withoutTokens)
+		return tokensRefused(needSecret)
 	case isExposed && !c.keys.Options.AllowAnonymous:
-		return staysClosed(errs.Unprotected.Error(),
-			"restore the backup with its tokens, or restart the members with --secret-file; "+
-				"to serve the keys to everyone, add allow_anonymous=true")
+		const hint = "restore the backup with its tokens, or restart the members with --secret-file; " +
+			"to serve the keys to everyone, add "
+		return &errs.Error{
+			Err:         errs.BadRequest,
+			Detail:      staysClosed + errs.Unprotected.Error(),
+			Hint:        hint + "allow_anonymous=true",
+			CommandHint: hint + "--allow-anonymous",
+		}
 	}
 	return nil
 }
 
-func staysClosed(why, hint string) error {
-	return &errs.Error{Err: errs.BadRequest, Detail: "the cluster stays closed, because " + why, Hint: hint}
+const staysClosed = "the cluster stays closed, because "
+
+func tokensRefused(why string) error {
+	const hint = "fix this and restore again; to open the cluster without the tokens, "
+	return &errs.Error{
+		Err:         errs.BadRequest,
+		Detail:      staysClosed + "the tokens cannot be restored: " + why,
+		Hint:        hint + "set the option tokens to false",
+		CommandHint: hint + "add --tokens=false",
+	}
 }
 
 // waitUntilSafe keeps the cluster closed until old locks have expired; see frontend.RestoreWait. A fast restore must

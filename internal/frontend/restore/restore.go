@@ -123,14 +123,18 @@ func Run(t importer.Target, backup io.Reader, o Options) (api.Imported, error) {
 }
 
 // howToRepeat returns the hint for a restore that has failed with err.
-func howToRepeat(_ int64, err error) string {
-	p := errs.Find(err)
+func howToRepeat(_ int64, err error, a errs.Audience) string {
+	p := errs.FindFor(err, a)
 	switch p.Code {
 	case api.CodeIncomplete, api.CodeBadRequest, api.CodeTooLarge, api.CodeKeyTooLong:
 		return "the file is not a complete backup: restore another one; the entries before that line have been written"
 	}
-	if p.Outcome == api.OutcomeUnknown {
-		return "send the whole backup again"
+	repeat := "send the whole backup again"
+	if a == errs.Commands {
+		repeat = "run the same command again"
 	}
-	return "send the whole backup again: " + p.Hint
+	if p.Outcome == api.OutcomeUnknown {
+		return repeat
+	}
+	return repeat + ": " + p.Hint
 }

@@ -79,8 +79,9 @@ func (u *Finder) fromBackup(
 	if u.skippedUnauthenticated && b.Revision != lost.LostUntilRevision {
 		failure := BeyondHistory(h)
 		failure.Detail += ". " + strings.Join(u.Plan.Warnings, " ")
-		failure.Hint = fmt.Sprintf("ask another member or, to use an older backup, select the moment with revision=%d; "+
-			"that backup is %s", b.Revision, u.backupName(b))
+		const hint = "ask another member or, to use an older backup, select the moment with %s%d; that backup is %s"
+		failure.Hint = fmt.Sprintf(hint, "revision=", b.Revision, u.backupName(b))
+		failure.CommandHint = fmt.Sprintf(hint, "--revision ", b.Revision, u.backupName(b))
 		return nil, failure
 	}
 	return u.useBackup(h, b, lost)
@@ -93,8 +94,9 @@ func (u *Finder) useBackup(h history.History, b api.Backup, lost api.Fallback) (
 	if u.Overwrite || u.Delete {
 		failure := BeyondHistory(h)
 		failure.Detail += "; undo uses backups only to recreate missing keys"
-		failure.Hint = checkHistoryHint + "; otherwise, omit overwrite and delete, " +
-			"or use them with pontoon restore " + u.backupName(b) + " --prefix P"
+		const hint = checkHistoryHint + "; otherwise, omit %s, or use them with pontoon restore %s --prefix P"
+		failure.Hint = fmt.Sprintf(hint, "overwrite and delete", u.backupName(b))
+		failure.CommandHint = fmt.Sprintf(hint, "--overwrite and --delete", u.backupName(b))
 		return nil, failure
 	}
 	lost.HistorySince = h.FirstTime()
