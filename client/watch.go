@@ -130,7 +130,7 @@ func (w *watch) query(keys Range) url.Values {
 	option(q, "initial", "true", w.startsOver())
 	option(q, "prev", "true", w.o.Prev)
 	option(q, "events", w.o.Only, w.o.Only != "")
-	option(q, "progress", w.progress().String(), true)
+	q.Add("progress", w.progress().String())
 	return q
 }
 

@@ -68,7 +68,7 @@ func (o *options) parseHeader(takes, opt optionSet, name string, values []string
 		}
 		return nil
 	case opt == optIfMatch, opt == optIfNoneMatch:
-		o.check, err = parseETags(name, values, mutates(o.r.Method))
+		o.check, err = parseETags(o.r.Method, name, values)
 	case len(values) > 1:
 		return bad("duplicate header")
 	case opt == optIdempotency:
@@ -152,7 +152,8 @@ func (o *options) parsePreference(takes optionSet, item string) error {
 // parseETags parses `*` or a list of entity tags (RFC 9110, section 8.8.3). Valid tags are mod revisions. Any other tag
 // is an error, although it could be treated as one that never matches. Reads also accept weak tags, and "0" for a
 // missing key.
-func parseETags(header string, values []string, write bool) (kv.Precondition, error) {
+func parseETags(method, header string, values []string) (kv.Precondition, error) {
+	write := mutates(method)
 	bad := func(what string) (kv.Precondition, error) {
 		return kv.Precondition{}, &errs.Error{
 			Err:         errs.BadRequest,

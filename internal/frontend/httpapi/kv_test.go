@@ -129,7 +129,7 @@ func TestMatchesTag(t *testing.T) {
 		`*`: {false, true}, `"0"`: {true, false}, `"7"`: {false, true}, `W/"7"`: {false, true}, `"6", "8"`: {false, false},
 		`"0", "7"`: {true, true},
 	} {
-		p, err := parseETags("If-None-Match", []string{tag}, false)
+		p, err := parseETags(http.MethodGet, "If-None-Match", []string{tag})
 		if got := [2]bool{matchesTag(&p, 0), matchesTag(&p, 7)}; err != nil || got != want {
 			t.Errorf("%s: %v, %v; want %v", tag, got, err, want)
 		}
@@ -336,7 +336,11 @@ func FuzzETags(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string, write bool) {
 		for _, header := range []string{"If-Match", "If-None-Match"} {
-			p, err := parseETags(header, strings.Split(text, "\n"), write)
+			method := http.MethodGet
+			if write {
+				method = http.MethodPut
+			}
+			p, err := parseETags(method, header, strings.Split(text, "\n"))
 			if err != nil {
 				if !errors.Is(err, errs.BadRequest) || p.Kind != kv.CheckNothing || p.Revisions != nil {
 					t.Fatalf("parsing %s: %q returns %+v, %v; want no condition and a bad request",
