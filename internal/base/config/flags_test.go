@@ -33,7 +33,7 @@ func TestParseFlags(t *testing.T) {
 		"-host x":                  "unknown flag --host",
 		"-i=2":                     "unknown flag --i; did you mean --id?",
 		"--id":                     "flag needs an argument: --id",
-		"--id x":                   `invalid value "x" for --id: must be an integer`,
+		"--id x":                   `invalid value "x" for --id: invalid syntax`,
 		"--join=yes":               `invalid value "yes" for --join: must be true or false`,
 		"--heartbeat 1":            `invalid value "1" for --heartbeat: must be a duration such as 100ms, 5s or 30d`,
 		"x":                        `unexpected argument "x": only flags are allowed`,
