@@ -3,7 +3,6 @@
 package testserver
 
 import (
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -12,14 +11,16 @@ import (
 	"go.uber.org/zap"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 
+	"pontoon/pontoontest"
 	"pontoon/tests/etcd/node"
 )
 
-// NewTestConfig returns a configuration of etcd, which some tests change. It has no effect here.
-func NewTestConfig(testing.TB) *embed.Config { return embed.NewConfig() }
+// T is the test that owns the server.
+type T = pontoontest.T
 
 // RunEtcd starts Pontoon and returns a client for it. The client counts its requests, which some tests check.
-func RunEtcd(t testing.TB, _ *embed.Config) *kubernetes.Client {
+// Changes to etcd's configuration have no effect.
+func RunEtcd(t T, _ ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
 	client, err := kubernetes.New(clientv3.Config{
 		Endpoints:   []string{node.Start(t)},
@@ -27,7 +28,7 @@ func RunEtcd(t testing.TB, _ *embed.Config) *kubernetes.Client {
 		Logger:      zap.NewNop(),
 	})
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("could not create a client: %v", err)
 	}
 	lists := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	client.Kubernetes, client.KV = lists, storagetesting.NewKVRecorder(client.KV, lists)
