@@ -103,6 +103,18 @@ func distinctReporter(t *testing.T) *Reporter {
 	return r
 }
 
+// The status command needs the count to tell a member's own problems from those that a peer may have caused.
+func TestStatusCountsPeerTLSProblems(t *testing.T) {
+	r := distinctReporter(t)
+	others := len(r.Status(t.Context()).Problems)
+	logging.Task{Name: "peer TLS"}.Report(r.o.Log, errs.PeerTLS)
+
+	got := r.Status(t.Context())
+	if got.PeerTLSProblems != 1 || len(got.Problems) != others+1 {
+		t.Errorf("%d of the problems %q are TLS problems, want 1 of %d", got.PeerTLSProblems, got.Problems, others+1)
+	}
+}
+
 func TestStatusValues(t *testing.T) {
 	r := distinctReporter(t)
 	got := r.Status(t.Context())
