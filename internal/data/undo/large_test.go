@@ -12,8 +12,8 @@ import (
 
 func largeKey(i int) string { return fmt.Sprintf("k/%05d", i) }
 
-// largeScript has revisions that end around the end of a keyBatch, and span several pages of the archive. Small ones lie
-// between them. Each revision deletes some of the keys that exist, and writes others.
+// largeScript has revisions that end around the end of a keyBatch, and span several pages of the archive. Small ones
+// lie between them. Each revision deletes some of the keys that exist, and writes others.
 func largeScript(random *rand.Rand) string {
 	var lines []string
 	exists := map[int]bool{}
@@ -61,7 +61,8 @@ func allChanges(h history.History) (all []string) {
 // checkSkip checks that skipping a revision in batches has the same effect as skipping one key at a time.
 func checkSkip(t *testing.T, r *revision) {
 	var g grouper
-	for _, i := range []int{0, 1, maxBatchKeys - 2, maxBatchKeys - 1, maxBatchKeys, 2*maxBatchKeys - 1, 2 * maxBatchKeys} {
+	const batch = maxBatchKeys
+	for _, i := range []int{0, 1, batch - 2, batch - 1, batch, 2*batch - 1, 2 * batch} {
 		for _, key := range []string{largeKey(i), largeKey(i) + "x", largeKey(i)[:6]} {
 			g.start(pattern{puts: true}, key)
 			g.start(pattern{deletes: true}, key)
