@@ -3,6 +3,7 @@ package history
 import (
 	"iter"
 	"sort"
+	"time"
 
 	"pontoon/internal/data/record"
 )
@@ -11,6 +12,7 @@ import (
 // it does not collect them.
 type Revision struct {
 	Number int64
+	Time   time.Time // see History.Time
 	Author string
 	Series string // the same for all revisions of one undo, restore or import; otherwise empty
 
@@ -105,8 +107,9 @@ func isPermanent(r record.Record) bool { return r != record.None && r.Entry().Le
 func (h History) Backward(to int64) iter.Seq[*Revision] {
 	return func(yield func(*Revision) bool) {
 		var r Revision
-		visit := func(next Revision, author string) (more bool) {
-			r = next
+		visit := func(number int64, author string) (more bool) {
+			r.Number = number
+			r.Time = h.timeline.timeOf(number)
 			r.Author, r.Series = splitAuthor(author)
 			return r.Number > h.retention.Compacted && yield(&r) // the first block may still have dropped revisions
 		}
@@ -118,17 +121,17 @@ func (h History) Backward(to int64) iter.Seq[*Revision] {
 			if start > 0 && recent[start-1].revision == e.revision {
 				continue
 			}
-			if !visit(Revision{Number: e.revision, events: recent[start:end]}, e.author) {
+			r.events = recent[start:end]
+			if !visit(e.revision, e.author) {
 				return
 			}
 			end = start
 		}
 		for i := min(h.archive.find(to), h.archive.len()-1); i >= 0; i-- {
-			b := h.archive.block(i)
-			for events, rest := range b.backward {
-				first := &events[0]
-				next := Revision{Number: first.revision, block: b, packed: events, rest: rest}
-				if next.Number <= to && !visit(next, b.authors[first.author]) {
+			r = Revision{block: h.archive.block(i)}
+			for r.packed, r.rest = range r.block.backward {
+				first := &r.packed[0]
+				if first.revision <= to && !visit(first.revision, r.block.authors[first.author]) {
 					return
 				}
 			}

@@ -76,12 +76,14 @@ func (t *timeline) trim(compacted int64) {
 }
 
 // Time returns the second in which a revision was created, or the zero time if that is unknown.
-func (h History) Time(revision int64) time.Time {
-	i := sort.Search(len(h.timeline.marks), func(i int) bool { return h.timeline.marks[i].revision > revision })
+func (h History) Time(revision int64) time.Time { return h.timeline.timeOf(revision) }
+
+func (t *timeline) timeOf(revision int64) time.Time {
+	i := sort.Search(len(t.marks), func(i int) bool { return t.marks[i].revision > revision })
 	if i == 0 {
 		return time.Time{}
 	}
-	return time.Unix(h.timeline.marks[i-1].second, 0).UTC()
+	return time.Unix(t.marks[i-1].second, 0).UTC()
 }
 
 // FirstTime returns the time of the oldest revision that has one, or the zero time.

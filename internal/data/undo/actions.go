@@ -102,16 +102,15 @@ type grouper struct {
 func (g *grouper) run(to int64) error {
 	marksLeft := len(g.marked)
 	err := g.log.backward(Range{Last: to}, func(r *revision) bool {
-		at := g.log.History.Time(r.Number)
 		p := patternOf(r)
 		g.close(func(open *row) bool {
 			continuesSeries := p.series != "" && open.pattern == p
-			return !continuesSeries && !isClose(at, open.Time)
+			return !continuesSeries && !isClose(r.Time, open.Time)
 		})
 
 		r.keep(g.log.lists)
 		if r.count > 0 {
-			g.add(r, p, at)
+			g.add(r, p)
 		}
 		if g.marked[r.Number] {
 			marksLeft--
@@ -126,24 +125,33 @@ func (g *grouper) run(to int64) error {
 }
 
 // add adds a revision to the row with its pattern, and tells the other rows about it.
-func (g *grouper) add(r *revision, p pattern, at time.Time) {
-	g.close(func(open *row) bool { return open.pattern == p && !open.accepts(r) })
-	hasRow := slices.ContainsFunc(g.open, func(open *row) bool { return open.pattern == p })
-	if !hasRow && g.rowsLeft > 0 {
-		g.start(p, r.first)
-	}
-
-	for _, open := range g.open {
-		if open.pattern != p {
-			continue
-		}
-		open.hasStart = r.count >= hugeRevision
-		open.prepend(r, at, open.hasStart)
-		open.marked = open.marked || g.marked[r.Number]
+func (g *grouper) add(r *revision, p pattern) {
+	own := g.rowFor(r, p)
+	if own != nil {
+		own.hasStart = r.count >= hugeRevision
+		own.prepend(r, own.hasStart)
+		own.marked = own.marked || g.marked[r.Number]
 		isPermanent := func(c *history.KeyChange) bool { return !c.Leased() }
-		open.undoable = open.undoable || r.has(isPermanent)
+		own.undoable = own.undoable || r.has(isPermanent)
 	}
-	g.skipInOtherRows(r, p)
+	if slices.ContainsFunc(g.open, func(open *row) bool { return open != own }) {
+		g.skipInOtherRows(r, own)
+	}
+}
+
+// rowFor returns the row that a revision joins or starts, or nil if no more rows may be started.
+func (g *grouper) rowFor(r *revision, p pattern) *row {
+	if i := slices.IndexFunc(g.open, func(open *row) bool { return open.pattern == p }); i >= 0 {
+		if g.open[i].accepts(r) {
+			return g.open[i]
+		}
+		g.emit(g.open[i])
+		g.open = slices.Delete(g.open, i, i+1)
+	}
+	if g.rowsLeft == 0 {
+		return nil
+	}
+	return g.start(p, r.first)
 }
 
 // keyBatch is a part of the changes of a revision. Both lists are sorted.
@@ -152,16 +160,13 @@ type keyBatch struct{ written, deleted []string }
 // maxBatchKeys limits a keyBatch, so that a huge revision needs no memory for each key.
 const maxBatchKeys = 4096
 
-// skipInOtherRows records a revision in the open rows that do not have its pattern. It reads the revision only once, and
-// each row only searches the batches.
-func (g *grouper) skipInOtherRows(r *revision, p pattern) {
-	if !slices.ContainsFunc(g.open, func(open *row) bool { return open.pattern != p }) {
-		return
-	}
+// skipInOtherRows records a revision in all open rows except its own, which may be nil. It reads the revision only once,
+// and each row only searches the batches.
+func (g *grouper) skipInOtherRows(r *revision, own *row) {
 	batch := &g.skipped
 	flush := func() {
 		for _, open := range g.open {
-			if open.pattern != p {
+			if open != own {
 				open.skip(batch)
 			}
 		}
@@ -181,13 +186,15 @@ func (g *grouper) skipInOtherRows(r *revision, p pattern) {
 	flush()
 }
 
-func (g *grouper) start(p pattern, key string) {
+func (g *grouper) start(p pattern, key string) *row {
 	if len(g.open) == maxOpenRows {
 		g.emit(g.open[0])
 		g.open = g.open[1:]
 	}
 	g.rowsLeft--
-	g.open = append(g.open, &row{log: g.log, pattern: p, key: key, nearest: -1})
+	started := &row{log: g.log, pattern: p, key: key, nearest: -1}
+	g.open = append(g.open, started)
+	return started
 }
 
 // close emits the open rows that are complete.

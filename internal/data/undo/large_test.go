@@ -68,7 +68,7 @@ func checkSkip(t *testing.T, r *revision) {
 			g.start(pattern{deletes: true}, key)
 		}
 	}
-	g.skipInOtherRows(r, pattern{author: "other"})
+	g.skipInOtherRows(r, nil)
 
 	for _, got := range g.open {
 		want := row{key: got.key, nearest: -1}

@@ -60,7 +60,7 @@ func (l *Log) Before(within Range) (*api.Action, Source, error) {
 		r.keep(l.selects)
 		if r.count > 0 {
 			isFirst := r.Number == within.First
-			all.prepend(r, l.History.Time(r.Number), isFirst)
+			all.prepend(r, isFirst)
 			old.goBack(r, isFirst)
 		}
 		return true

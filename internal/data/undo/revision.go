@@ -69,7 +69,7 @@ func (r *revision) keep(f func(*history.KeyChange) bool) {
 
 // has reports whether f returns true for any change that is kept.
 func (r *revision) has(f func(*history.KeyChange) bool) bool {
-	for c := range r.changes {
+	for _, c := range r.numbered {
 		if f(c) {
 			return true
 		}

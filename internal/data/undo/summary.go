@@ -3,7 +3,6 @@ package undo
 import (
 	"encoding/binary"
 	"strings"
-	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -29,19 +28,19 @@ type summary struct {
 
 // prepend adds an earlier revision, which has at least one change. If it is known to be the first, its keys need not be
 // remembered.
-func (s *summary) prepend(r *revision, at time.Time, isFirst bool) {
+func (s *summary) prepend(r *revision, isFirst bool) {
 	if s.keys == nil {
 		s.keys = keySet{}
 		s.scope = scope{prefix: r.first, isKey: true}
 		s.LastRevision = r.Number
-		s.LastTime = at
+		s.LastTime = r.Time
 		s.By = r.Author
 	}
 	if s.By != r.Author {
 		s.By = history.AuthorUnknown
 	}
 	s.FirstRevision = r.Number
-	s.Time = at
+	s.Time = r.Time
 	s.scope = s.scope.including(r)
 
 	for c := range r.changes {
