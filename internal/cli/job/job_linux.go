@@ -64,6 +64,9 @@ func (t *processTree) adopt() error {
 // descendants returns the descendants of this process, except for the subtrees of the processes in omit. Parents come
 // first, so that a shell gets a signal before it can react to the end of its current step.
 func descendants(omit map[int]uint64) ([]procfs.ProcStat, error) {
+	if !mayHaveChildren() { // the usual case before and after a job, in which reading /proc would take most of the time
+		return nil, nil
+	}
 	all, err := procfs.AllProcs()
 	if err != nil {
 		return nil, err
@@ -83,6 +86,13 @@ func descendants(omit map[int]uint64) ([]procfs.ProcStat, error) {
 		found = append(found, children[found[i].PID]...)
 	}
 	return found, nil
+}
+
+// mayHaveChildren reports false if the kernel confirms that this process has no child, not even a zombie. It reaps none.
+func mayHaveChildren() bool {
+	var info unix.Siginfo
+	err := unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT|unix.WALL, nil)
+	return !errors.Is(err, unix.ECHILD)
 }
 
 // processes returns the processes of the job, including zombies.
