@@ -49,7 +49,6 @@ func rangeMemory(r *pb.RangeResponse, size int64, isJSON bool) int64 {
 // encodeRange encodes a response as parts, which include the store's values, followed by last. It removes these values
 // from r.
 func encodeRange(r *pb.RangeResponse) (parts mem.BufferSlice, last []byte, err error) {
-	var options proto.MarshalOptions
 	for _, e := range r.Kvs {
 		last = protowire.AppendTag(last, kvsField, protowire.BytesType)
 		last = protowire.AppendVarint(last, uint64(proto.Size(e)))
@@ -58,6 +57,7 @@ func encodeRange(r *pb.RangeResponse) (parts mem.BufferSlice, last []byte, err e
 			shared = e.Value
 			e.Value = nil
 		}
+		options := proto.MarshalOptions{UseCachedSize: shared == nil} // if e has not changed since proto.Size
 		last, err = options.MarshalAppend(last, e)
 		if err != nil {
 			return nil, nil, err
@@ -74,7 +74,7 @@ func encodeRange(r *pb.RangeResponse) (parts mem.BufferSlice, last []byte, err e
 			last = nil
 		}
 	}
-	last, err = options.MarshalAppend(last, &pb.RangeResponse{Header: r.Header, More: r.More, Count: r.Count})
+	last, err = proto.MarshalOptions{}.MarshalAppend(last, &pb.RangeResponse{Header: r.Header, More: r.More, Count: r.Count})
 	return parts, last, err
 }
 
