@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -44,7 +43,10 @@ func (c *Call) connect() (err error) {
 	c.retryNotice.Interval = time.Minute
 	c.Options.OnRetry = c.handleRetry
 	c.Client, err = client.New(*c.Options)
-	return cmp.Or(errors.Unwrap(err), err) // without the name of package client
+	if cause := errors.Unwrap(err); cause != nil {
+		return cause // without the name of package client
+	}
+	return err
 }
 
 // Endpoints returns the addresses that the command tries.
