@@ -18,7 +18,8 @@ type measurement struct {
 	listed  time.Time // zero after an error
 }
 
-// basis is what a measurement depends on, except for the sizes of finished backups, which do not normally change.
+// basis is what a measurement depends on, except for two things that rarely change: the sizes of finished backups, and
+// which former members this one replaces (see deletable).
 type basis struct {
 	dir, defaultDir time.Time // the modification times; zero for a directory that is missing or not on the data's disk
 	latest          string    // see indexOfLatest
