@@ -59,3 +59,26 @@ func TestOneRevisionIsCompacted(t *testing.T) {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }
+
+// An announcement can overtake a reader that is about to look at its queue. The reader must still report the announced
+// revision: it is asked only once, and its client could not resume from an earlier one.
+func TestAnnouncementIsNotBehind(t *testing.T) {
+	var h Hub
+	w := add(t, &h, Filter{Spans: []record.Span{record.SingleKey("other")}}, 1)
+	w.mu.Lock() // so that Take waits
+	taken := make(chan Status)
+	go func() {
+		_, st := takeAll(w, 1)
+		taken <- st
+	}()
+	for range 1000 {
+		runtime.Gosched()
+	}
+
+	publish(&h, 2, "a")
+	w.mu.announce = true // as Hub.announce does with this lock
+	w.mu.Unlock()
+	if st := <-taken; !st.Announce || st.Delivered != 2 {
+		t.Errorf("got %+v, want an announcement of revision 2", st)
+	}
+}
