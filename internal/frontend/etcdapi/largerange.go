@@ -74,7 +74,8 @@ func encodeRange(r *pb.RangeResponse) (parts mem.BufferSlice, last []byte, err e
 			last = nil
 		}
 	}
-	last, err = proto.MarshalOptions{}.MarshalAppend(last, &pb.RangeResponse{Header: r.Header, More: r.More, Count: r.Count})
+	rest := &pb.RangeResponse{Header: r.Header, More: r.More, Count: r.Count}
+	last, err = proto.MarshalOptions{}.MarshalAppend(last, rest)
 	return parts, last, err
 }
 
