@@ -35,9 +35,9 @@ import (
 	"pontoon/internal/data/backupfile"
 )
 
-// interval is the time between checks of the newest backup, and the shortest time until a failed backup is retried. It
-// is also how long to wait after a start for the clock to be set, because some machines have no clock that runs while
-// they are off.
+// interval is the usual time between checks of the newest backup (see idlePause), and the shortest time until a failed
+// backup is retried. It is also how long to wait after a start for the clock to be set, because some machines have no
+// clock that runs while they are off.
 const interval = time.Minute
 
 // Schedule defines what to back up, where and how often.
@@ -91,10 +91,11 @@ type Schedule struct {
 	superseded map[string]bool
 
 	// Run also owns these.
-	writes backoff // after a backup that wrote data and then failed
-	checks backoff // after a check that has read an unusable backup
-	listed []file  // the cluster's backups at the last check; nil if that has failed
-	extras extras
+	writes     backoff // after a backup that wrote data and then failed
+	checks     backoff // after a check that has read an unusable backup
+	listed     []file  // the cluster's backups at the last check; nil if that has failed
+	inLocation int     // the number of all clusters' backups at that check
+	extras     extras
 }
 
 // backoff is the pause after a failed attempt that has read or written a backup.
@@ -127,8 +128,8 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 // this does not depend on the pause between attempts, which can last for hours.
 func (s *Schedule) IsFailing() bool { return s.regularFails.Load() || s.extraFails.Load() }
 
-// Status returns the result of the last check. That is at most a minute old, unless a backup is being written, or the
-// newest one is unusable.
+// Status returns the result of the last check. That is at most a minute old, unless a backup is being written, the
+// newest one is unusable, or an idle member has very many (idle.go).
 func (s *Schedule) Status() *api.BackupStatus {
 	status := s.status.Load()
 	if extra := s.lastExtra.Load(); extra.Time.After(status.Latest.Time) {
@@ -152,14 +153,19 @@ func (s *Schedule) Run(ctx context.Context) {
 	s.stagger(ctx)
 	for ctx.Err() == nil {
 		watchdog.Reset(s.Every + hangTime)
+		before := s.readSigns()
 		untilDue := s.check(ctx, time.Since(started))
 		if untilDue > 0 {
 			s.regularFails.Store(false)
 		}
 		if left := max(untilDue, time.Until(pausedUntil), time.Until(s.writes.until)); left > 0 {
-			next := time.Now().Add(min(left, interval))
+			if untilDue <= 0 && before.data.Keys == 0 {
+				// The backup that is due needs data, whose arrival is a sign. The watchdog allows no longer wait.
+				left = s.Every
+			}
+			next := time.Now().Add(min(left, idlePause(s.inLocation)))
 			untilExtra := s.followChanges(ctx)
-			wait.Sleep(ctx, min(time.Until(next), untilExtra))
+			s.sleepWhileIdle(ctx, before, min(time.Until(next), untilExtra))
 			continue
 		}
 
@@ -176,6 +182,7 @@ func (s *Schedule) Run(ctx context.Context) {
 // check is like untilDue, but does not read unusable backups again during the pause.
 func (s *Schedule) check(ctx context.Context, running time.Duration) time.Duration {
 	s.listed = nil
+	s.inLocation = 0
 	if time.Now().Before(s.checks.until) {
 		return 0
 	}
@@ -219,6 +226,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	}
 
 	s.listed = filter(inDir, s.isOfCluster)
+	s.inLocation = len(inDir)
 	own := filter(inDir, func(f file) bool { return s.isOwn(f) && f.isRegular() && !s.superseded[f.Name] })
 	var newest *file
 	var unusable, wrongClock bool

@@ -7,6 +7,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -29,16 +30,19 @@ type extras struct {
 	leasedFrom, leasedTo int64
 }
 
-// followChanges writes an extra backup if one is due, and returns how long to wait before the next check. It uses the
-// listing of the preceding check.
+// never is the time until an extra backup that only a change can make due.
+const never = time.Duration(math.MaxInt64)
+
+// followChanges writes an extra backup if one is due, and returns how long the next check can wait if nothing changes.
+// It uses the listing of the preceding check.
 func (s *Schedule) followChanges(ctx context.Context) time.Duration {
 	files := s.datedBackups()
 	if len(files) == 0 { // a regular backup is due, or the check has failed, which the status shows
-		return interval
+		return never
 	}
 	if !s.mayWriteExtras(ctx) {
 		s.reportExtra(nil)
-		return interval
+		return never
 	}
 
 	newest := files[len(files)-1]
@@ -50,7 +54,7 @@ func (s *Schedule) followChanges(ctx context.Context) time.Duration {
 	}
 	if !changed || !s.isWriter(files) || data.Keys == 0 {
 		s.reportExtra(nil)
-		return interval
+		return never
 	}
 
 	// If members have written at the same time, as after a change of leader, the pause covers all their extra backups.

@@ -28,7 +28,7 @@ func (s *Schedule) mayWriteExtras(ctx context.Context) bool {
 	switch {
 	case !s.deleteSurplusExtras(ctx):
 		reason = pausedForDeletion
-	case s.atLimit.Load() || s.noRoom.Load():
+	case s.lacksRoomForExtras():
 		reason = pausedForSpace
 	case s.isTooLargeForExtras():
 		reason = pausedForSize
@@ -36,6 +36,8 @@ func (s *Schedule) mayWriteExtras(ctx context.Context) bool {
 	s.extraPaused.Store(reason)
 	return reason == ""
 }
+
+func (s *Schedule) lacksRoomForExtras() bool { return s.atLimit.Load() || s.noRoom.Load() }
 
 // deleteSurplusExtras deletes the oldest extra backups if there are more than the members can have written at the same
 // time, and reports whether it has succeeded. Such a surplus means that earlier deletions have failed, and without a pause,

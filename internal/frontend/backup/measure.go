@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"os"
 	"slices"
 	"time"
 )
@@ -15,7 +14,7 @@ type measurement struct {
 
 	basis   basis
 	changed time.Time // when basis was first seen
-	listed  time.Time // zero after an error
+	until   time.Time // when to list again even if basis is the same; zero means at once
 }
 
 // basis is what a measurement depends on, except for two things that rarely change: the sizes of finished backups, and
@@ -29,7 +28,7 @@ type basis struct {
 // directory's time as it is.
 const timeResolution = 3 * time.Second
 
-// measure brings s.measured up to date. It notices changes that are not part of the basis within an interval.
+// measure brings s.measured up to date. It notices changes that are not part of the basis after an idlePause.
 func (s *Schedule) measure(ctx context.Context) {
 	m := &s.measured
 	current := basis{latest: s.status.Load().Latest.Name}
@@ -43,20 +42,21 @@ func (s *Schedule) measure(ctx context.Context) {
 	if current != m.basis || m.changed.IsZero() {
 		m.basis = current
 		m.changed = now
+		m.until = time.Time{}
 	}
-	if m.listed.Sub(m.changed) >= timeResolution && now.Sub(m.listed) < interval {
+	if now.Before(m.until) {
 		return
 	}
 
-	files, err := s.onDataDisk(ctx)
+	files, inLocation, err := s.onDataDisk(ctx)
 	s.report(measureTask, err) // files that cannot be listed count as those of other programs
 	*m = measurement{
 		files:   slices.Concat(filter(files, file.isExtra), filter(files, file.isRegular)),
 		basis:   m.basis,
 		changed: m.changed,
 	}
-	if err == nil {
-		m.listed = now
+	if err == nil && now.Sub(m.changed) >= timeResolution {
+		m.until = now.Add(idlePause(max(inLocation, len(files)))) // files may also be from DefaultDir
 	}
 	if len(m.files) > 0 {
 		i := s.indexOfLatest(m.files)
@@ -65,11 +65,16 @@ func (s *Schedule) measure(ctx context.Context) {
 	}
 }
 
-// modTime returns when a directory has last gained or lost a file, or the zero time if that is unknown.
-func modTime(dir string) time.Time {
-	info, err := os.Stat(dir)
-	if err != nil { // the listing reports the error
-		return time.Time{}
+// onDataDisk returns the backups that this member may delete to free space for its data, oldest first. It also returns
+// the number of all backups in Dir, if that is on the data's disk.
+func (s *Schedule) onDataDisk(ctx context.Context) (files []file, inLocation int, err error) {
+	var inDir []file
+	if s.local.Load() {
+		inDir, err = listIfExists(ctx, s.Dir)
+		if err != nil {
+			return nil, 0, err
+		}
 	}
-	return info.ModTime()
+	files, err = s.deletable(ctx, inDir)
+	return files, len(inDir), err
 }

@@ -105,18 +105,6 @@ func (s *Schedule) unpublish(deleted file, newer []file) {
 	s.status.Store(status)
 }
 
-// onDataDisk returns the backups that this member may delete to free space for its data, oldest first.
-func (s *Schedule) onDataDisk(ctx context.Context) ([]file, error) {
-	if !s.local.Load() {
-		return s.deletable(ctx, nil)
-	}
-	inDir, err := listIfExists(ctx, s.Dir)
-	if err != nil {
-		return nil, err
-	}
-	return s.deletable(ctx, inDir)
-}
-
 func totalBytes(files []file) (n int64) {
 	for _, f := range files {
 		n += f.Bytes
